@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 import sys
-import threading
 from collections.abc import Callable
+from contextvars import ContextVar
 from hashlib import blake2b
 from typing import Any, TypeVar
 
@@ -13,12 +13,12 @@ import numpy as np
 
 from dmtl.core.types import View
 
-__all__ = ["EXCHANGE_THREAD", "call_seeded"]
+__all__ = ["IS_IN_LOOP", "call_seeded"]
 
 T = TypeVar("T")
 
-EXCHANGE_THREAD = "dmtl-exchange"
-"""The name of the thread in which a loop's non-blocking exchanges run."""
+IS_IN_LOOP = ContextVar("is_in_loop", default=False)
+"""Whether an exchange of a user's loop is running. The loop's other threads may draw from the generators meanwhile."""
 _SEEDED_BITS = np.random.MT19937(0)
 _SMALL_BITS = np.random.PCG64(0)
 
@@ -31,7 +31,7 @@ def call_seeded(call: Callable[[], T], view: View, purpose: str) -> T:
     """
     if not isinstance(getattr(view, "rank", None), int | np.integer):  # A batch of nodes has only pure components.
         return call()
-    if threading.current_thread().name.startswith(EXCHANGE_THREAD):  # The loop draws from these streams meanwhile.
+    if IS_IN_LOOP.get():
         return call()
     digest = blake2b(f"{view.seed} {view.rank} {view.round} {purpose}".encode(), digest_size=12).digest()
     python_seed, numpy_seed, torch_seed = np.frombuffer(digest, "<u4").tolist()

@@ -88,7 +88,7 @@ def join(
         model for each site share none, and ``"auto"`` refuses to be asked for it.
     start : {"common", "own"}, default="common"
         With "common", ranks that were initialised differently take the weights of one of them before the first step of
-        an optimiser. With "own" they keep theirs.
+        an optimiser, or the first average of a module's gradients. With "own" they keep theirs.
     weight_limit : float, optional
         No neighbour counts for more than this factor times the larger of this site's weight and the median weight. The
         default is 3 with the plain average, and 1 with a screen.

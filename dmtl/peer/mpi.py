@@ -10,7 +10,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
 from typing import Any
 
-from dmtl.core._user_seeds import EXCHANGE_THREAD
 from dmtl.core.node import NodeState
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.config import Config, parse_config
@@ -115,7 +114,7 @@ class MpiPeerBackend:
         if not self._backend.allows_threads:
             work()
             return None
-        self._executor = self._executor or ThreadPoolExecutor(1, EXCHANGE_THREAD)
+        self._executor = self._executor or ThreadPoolExecutor(1, "dmtl-exchange")
         return self._executor.submit(work)
 
     def leave(self, error: BaseException | None) -> None:

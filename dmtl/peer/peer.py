@@ -18,7 +18,7 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Needs, Vec
-from dmtl.formats.table import FORMAT, LAST_FORMAT_WITH_GATE
+from dmtl.formats.table import FIRST_FORMAT_WITH_CLUSTER_VOTES, FORMAT, LAST_FORMAT_WITH_GATE
 from dmtl.peer._checkpoints.saved import Checkpoints
 from dmtl.peer._exchange.backend import PeerBackend
 from dmtl.peer._exchange.records import EVENT_FIELDS
@@ -34,6 +34,7 @@ from dmtl.peer._training.sharing import SharedVectors
 from dmtl.peer.pieces import Loop
 from dmtl.peer.process_groups import refuse_ddp
 from dmtl.results._following import describe_following
+from dmtl.results.earlier.corrections import CORRECTED_RUN
 from dmtl.runtime.observers import issue_warnings
 
 if TYPE_CHECKING:
@@ -100,6 +101,7 @@ class Peer:
         self._scheduler = ExchangeScheduler(turns, loop, weight_limit)
         self._scheduler.on_connect = lambda: refuse_ddp(self.size)
         self._models = ModelAverager(self._scheduler, rules, method if isinstance(method, Coupling) else None)
+        self._models.has_common_start = start == "common"
         self._optimizers = OptimizerRegistry(self._scheduler, rules, method, common_start=start == "common")
         self._pending_vectors: SharedVectors | None = None
         self._leaving_actions: list[Callable[[], None]] = []
@@ -169,13 +171,14 @@ class Peer:
             Returns the current model's loss on held-out rows, or one loss for each row. It is called while the model
             holds the parameters that are to be judged.
         kind : {"model", "gradient", "metric"}, optional
-            What plain arrays are. For "gradient", which serves updates too, the ranks average the running sum of their
-            results like a model, and each gets the change of its sum. Without a kind, dmtl may have to guess.
+            What is averaged; without a kind, dmtl may have to guess. "gradient" takes a module's gradients, or arrays
+            of gradients or updates, and replaces them by the change of their averaged running sum. "metric" also takes
+            numbers and counts, and gives their mean over all sites, or warns that it cannot.
 
         Returns
         -------
         object
-            The same model. Immutable arrays, such as those of JAX, are replaced by new ones.
+            The same model. Numbers, counts and immutable arrays, such as those of JAX, are replaced by new ones.
 
         Raises
         ------
@@ -211,7 +214,7 @@ class Peer:
         weight : float, optional
             How much this site counts, as for `average`.
         kind : {"model", "gradient", "metric"}, optional
-            What plain arrays are, as for `average`.
+            What is averaged, as for `average`.
 
         Raises
         ------
@@ -440,6 +443,7 @@ class Peer:
             "auto_screen_clips": True,
             "auto_screen_follows_steps": self._backend.settings.get("format") != LAST_FORMAT_WITH_GATE,
             "auto_screen_format": self._backend.settings.get("format", FORMAT),
+            "format": FORMAT,
             "lanes": {str(key): dict(state) for key, state in channels.items()},
             "models": self._models.state_dict(),
             "optimizers": self._optimizers.state_dict(),
@@ -467,8 +471,8 @@ class Peer:
             self._method = self._method.revert_to_bounded_pull()
             self._models.coupling = self._method
             self._optimizers.set_coupling(self._method)
-        if self.rank == 0:
-            issue_warnings(_describe_changed_screen(saved_state, self._backend.settings))
+        if self.rank == 0 and "lanes" in saved_state:
+            issue_warnings(_describe_new_rules(saved_state, self._backend.settings, self._method))
         screen_format = LAST_FORMAT_WITH_GATE
         if saved_state.get("auto_screen_follows_steps"):
             screen_format = int(saved_state.get("auto_screen_format", LAST_FORMAT_WITH_GATE + 1))
@@ -745,18 +749,23 @@ def _report_following(peer: Peer) -> None:
     issue_warnings([warning] if warning else [])
 
 
-def _describe_changed_screen(saved_state: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
-    """Return a list with a warning if ``screen="auto"`` had other rules when a state was saved, or an empty list."""
-    if (
-        "lanes" not in saved_state
-        or "auto_screen_clips" in saved_state
-        or {"name": "auto"} not in settings.get("screen", ())
-    ):
-        return []
-    return [
+def _describe_new_rules(saved_state: Mapping[str, Any], settings: Mapping[str, Any], method: Any) -> list[str]:
+    """Return a warning for each rule of a loop that has changed since a state was saved."""
+    is_older = saved_state.get("format", saved_state.get("auto_screen_format", 0)) < FIRST_FORMAT_WITH_CLUSTER_VOTES
+    screens = settings.get("screen", ())
+    changes = {
         "this state was saved by release 0.9.0 or earlier, and screen='auto' may now choose another screen. To keep "
-        "the former one, name it, as in screen='median'."
-    ]
+        "the former one, name it, as in screen='median'.": (
+            "auto_screen_clips" not in saved_state and {"name": "auto"} in screens
+        ),
+        f"{CORRECTED_RUN} Under 'auto' a site now also learns within its cluster of tasks.": (
+            is_older and isinstance(method, Coupling) and getattr(method.algorithm, "clusters", False)
+        ),
+        f"{CORRECTED_RUN} The tolerance could weaken a large site.": (  # For screen='auto', the runner says so.
+            is_older and any(spec["name"] == "step-clipping" and "tolerance" in spec for spec in screens)
+        ),
+    }
+    return [text for text, has_changed in changes.items() if has_changed]
 
 
 def close_at_exit(peer: Peer) -> None:

@@ -1,7 +1,6 @@
 """The seed reaches the user's attacks and screens, and their errors show the user's lines."""
 
 import random
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -11,7 +10,7 @@ import pytest
 
 import dmtl
 from dmtl.attacks import Sleeper
-from dmtl.core._user_seeds import EXCHANGE_THREAD, call_seeded
+from dmtl.core._user_seeds import call_seeded
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.observers import issue_warnings
 from tests.support.commands import dmtl as command
@@ -104,6 +103,7 @@ def test_pytorch_is_seeded_and_restored():
     torch.rand(1)
     state = torch.get_rng_state()
     assert call_seeded(lambda: torch.rand(1), view, "attack") == first
+    assert call_seeded(lambda: torch.rand(1), view._replace(round=1), "attack") != first
     assert torch.equal(state, torch.get_rng_state())
 
 
@@ -180,9 +180,73 @@ def test_a_warning_from_a_hook_of_pytorch_points_to_the_line_of_the_user():
     assert caught[0].filename == __file__
 
 
-def test_an_exchange_beside_the_training_leaves_the_global_streams_alone():
-    neighbours = dmtl.plan(dmtl.load({"ranks": 2})).node(0).view
-    state = random.getstate()
-    assert call_seeded(random.getstate, neighbours, "screen") != state
-    with ThreadPoolExecutor(1, EXCHANGE_THREAD) as executor:
-        assert executor.submit(call_seeded, random.getstate, neighbours, "screen").result() == state
+def test_a_loop_keeps_its_global_streams():
+    def train():
+        random.seed(5)
+        with dmtl.join() as peer:
+            peer.average(np.ones(2))
+        return random.getstate(), call_seeded(random.getstate, view, "screen")
+
+    view = dmtl.plan(dmtl.Config(), ranks=3).node(0).view
+    states = []
+    results = dmtl.spawn(train, ranks=3, screen=lambda rows: states.append(random.getstate()) or rows[0])
+    assert states == [own_state for own_state, _ in results]
+    assert all(own_state != later_state for own_state, later_state in results)
+
+
+class RunningMean:
+    """It counts its calls in its state, and draws in a way that a Generator lacks from its third call on."""
+
+    def __init__(self):
+        self.count = 0
+
+    def __call__(self, rows, rng=None):
+        self.count += 1
+        return rows.mean(axis=0) / self.count + (self.count > 2 and (rng or np.random.RandomState(0)).randint(9))
+
+
+class RunningMeanWithoutArgument(RunningMean):
+    def __call__(self, rows):
+        return super().__call__(rows)
+
+
+@pytest.mark.parametrize("kind", ["attack", "screen"])
+def test_the_state_of_an_object_that_takes_no_generator_advances_once(kind):
+    models, expected = (simulate(rounds=5, **{kind: item}) for item in (RunningMean(), RunningMeanWithoutArgument()))
+    np.testing.assert_array_equal(models, expected)
+
+
+@pytest.mark.parametrize(("name", "failed_calls"), [("random", 0), ("rand", 1)])
+def test_a_function_fails_with_a_generator_at_most_once(name, failed_calls):
+    calls = []
+    simulate(attack=lambda rows, victim, rng=None: calls.append(rng) or victim + getattr(rng or np.random, name)())
+    assert len(calls) == 3 * 3 + failed_calls
+
+
+def test_an_object_is_no_longer_copied_once_it_has_drawn_from_its_generator():
+    copies = []
+
+    class Jitter:
+        def __call__(self, rows, rng=None):
+            return rng.normal(rows[0])
+
+        def __deepcopy__(self, memo):
+            copies.append(self)
+            return Jitter()
+
+    counts = [simulate(screen=Jitter(), rounds=rounds).size and len(copies) for rounds in (2, 6)]
+    assert counts[1] == 2 * counts[0]
+
+
+def test_a_function_that_imports_pytorch_has_it_seeded_in_its_first_call(monkeypatch):
+    pytest.importorskip("torch")
+
+    def attack(rows):
+        import torch
+
+        return rows[0] + torch.rand(1).item()
+
+    imported_names = []
+    monkeypatch.setattr("dmtl.experiment._function_component.import_module", imported_names.append)
+    assert (simulate(attack=attack) != simulate(attack=attack, seed=1)).any()
+    assert {*imported_names} == {"torch"}

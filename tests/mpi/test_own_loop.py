@@ -70,6 +70,18 @@ def descend_by_gradients():
     return model.tobytes()
 
 
+def average_metrics():
+    with dmtl.join(topology="path") as peer:
+        peer.begin(peer.rank, kind="metric")
+        return peer.finish(peer.rank), peer.average(peer.rank, 1 + peer.rank, kind="metric")
+
+
+def test_metrics_are_means_over_all_mpi_ranks(mpirun):
+    pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
+    np.testing.assert_allclose(dmtl.launch(average_metrics, ranks=3, timeout=TIMEOUT), [(1, 4 / 3)] * 3)
+
+
+@pytest.mark.filterwarnings("ignore:.*has missed steps")
 def test_summed_gradients_have_the_bits_of_one_process(mpirun):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
     assert dmtl.launch(descend_by_gradients, ranks=4, timeout=TIMEOUT) == dmtl.spawn(descend_by_gradients, ranks=4)

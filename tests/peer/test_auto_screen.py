@@ -312,3 +312,59 @@ def test_metrics_beside_longer_arrays_are_not_said_to_drift():
                 peer.average(0.8**epoch * np.array([1, 1 + 0.01 * peer.rank]) * (-1) ** epoch)
 
     assert "gradients" not in spawn_and_record(train, topology="ring")[1]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ({"screen": "auto"}, "tolerance"),
+        ({"screen": "step-clipping:tolerance=1.4"}, "tolerance"),
+        ({"screen": "step-clipping"}, ""),
+        ({"method": "auto"}, "cluster"),
+    ],
+    ids=str,
+)
+def test_a_loop_of_format_17_says_once_that_it_goes_on_under_a_new_rule(options, words):
+    def train(states=None):
+        with dmtl.join(topology="complete", **options) as peer:
+            if states:
+                peer.load_state_dict(states[peer.rank])
+            model = np.zeros(30)
+            for noise in np.random.default_rng(peer.rank).normal(size=(3, 30)):
+                model = peer.average(model, kind="model") + 1 + noise
+            return peer.state_dict()
+
+    def resume(states):
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            states = dmtl.spawn(partial(train, states), ranks=5)
+        return states, [str(warning.message) for warning in caught if "earlier version" in str(warning.message)]
+
+    states = dmtl.spawn(train, ranks=5)
+    for state in states:
+        del state["format"]
+    assert not resume([state | {"auto_screen_format": 18} for state in states])[1]
+    states, texts = resume([state | {"auto_screen_format": 17} for state in states])
+    assert [words in text for text in texts] == [True] * bool(words)
+    assert options == {"screen": "auto"} or not resume(states)[1]  # That screen keeps its format.
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("method", "content"), [("local-tracking", Content.TRACKER), ("scaffold-gossip", Content.GRADIENT)]
+)
+def test_only_a_method_that_keeps_the_sum_of_its_gradients_has_trackers(method, content):
+    torch = pytest.importorskip("torch")
+
+    def train():
+        weight = torch.zeros(5, requires_grad=True)
+        with dmtl.join(method=method) as peer:
+            optimizer = peer.optimizer(torch.optim.SGD([weight], 0.1), every=1)
+            for _ in range(2):
+                optimizer.zero_grad()
+                (weight - peer.rank).square().sum().backward()
+                optimizer.step()
+        (lane,) = peer.state_dict()["lanes"].values()
+        return lane["memory.1.vector_content"]
+
+    assert (spawn_and_record(train, screen="step-clipping")[0] == content).all()

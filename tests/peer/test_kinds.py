@@ -93,6 +93,7 @@ def test_a_loop_resumes_its_sum_with_equal_bits(overlapped):
     np.testing.assert_array_equal(resumed, spawn_models(partial(train, steps=7), **options))
 
 
+@pytest.mark.filterwarnings("ignore:.*has missed steps")
 @pytest.mark.parametrize("resumes", [False, True])
 def test_a_rank_that_has_served_others_catches_up_with_its_next_result(tmp_path, resumes):
     def train(kind, epochs):
@@ -112,6 +113,55 @@ def test_a_rank_that_has_served_others_catches_up_with_its_next_result(tmp_path,
     if resumes:
         spawn_models(partial(train, "gradient", 1))
     np.testing.assert_allclose(*(spawn_models(partial(train, kind, 2)) for kind in ("gradient", "model")), atol=1e-12)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("extra_steps", "saved_steps"), [(0, 2), (3, 2), (0, 1)])
+def test_a_rank_that_misses_steps_is_told_once(extra_steps, saved_steps):
+    options = {"ranks": 4, "topology": "ring"}
+    states = dmtl.spawn(partial(descend, "gradient", steps=2), **options)
+    states[1] = dmtl.spawn(partial(descend, "gradient", steps=saved_steps), **options)[1]
+
+    def train():
+        with dmtl.join() as peer:
+            peer.load_state_dict(states[peer.rank][1])
+            for _ in range(2 + extra_steps * (peer.rank != 1)):
+                peer.average(np.ones(5), kind="gradient")
+
+    text = record_warnings(train, **options)
+    assert text.count("peer.optimizer") == text.count("rank 1 has missed") == (extra_steps > 0 or saved_steps < 2)
+
+
+@pytest.mark.filterwarnings("ignore:.*leaves out a gradient")
+@pytest.mark.parametrize(("overlapped", "screen"), [(False, "auto"), (True, "average")])
+def test_a_gradient_that_is_not_finite_stays_and_counts_as_zero(overlapped, screen):
+    def train(overflow):
+        results = []
+        with dmtl.join() as peer:
+            for step in range(3):
+                gradient = np.array(overflow if (step, peer.rank) == (1, 2) else [1.0 + step, peer.rank])
+                if overlapped:
+                    peer.begin(gradient, kind="gradient")
+                results.append(peer.finish(gradient) if overlapped else peer.average(gradient, kind="gradient"))
+        return results, None
+
+    results, expected = (spawn_models(partial(train, value), screen=screen) for value in ([np.inf, 5.0], [0.0, 0.0]))
+    expected[2, 2] += expected[2, 1]
+    expected[2, 1] = np.inf, 5
+    np.testing.assert_allclose(results, expected, atol=1e-12)
+
+
+def test_a_checkpoint_keeps_the_kind_of_an_unfinished_exchange():
+    def train(states=None):
+        with dmtl.join() as peer:
+            if states:
+                peer.load_state_dict(states[peer.rank])
+            else:
+                peer.begin(peer.rank, kind="metric")
+            return peer.state_dict(), peer.finish(peer.rank)  # Only a metric may be a number.
+
+    states, means = zip(*dmtl.spawn(train, ranks=4), strict=True)
+    assert [mean for _, mean in dmtl.spawn(partial(train, states), ranks=4)] == [*means] == pytest.approx([1.5] * 4)
 
 
 def test_many_named_layers_keep_their_sums():
@@ -171,7 +221,8 @@ def test_a_stated_metric_is_averaged_under_a_multi_task_method():
         with dmtl.join(method="laplacian", screen="auto") as peer:
             return peer.average(np.full(3, 10.0 * peer.rank), kind="metric")
 
-    np.testing.assert_allclose(dmtl.spawn(train, ranks=4, topology="complete"), 15)
+    with pytest.warns(UserWarning, match="behind a screen"):
+        np.testing.assert_allclose(dmtl.spawn(train, ranks=4, topology="complete"), 15)
 
 
 def test_many_metrics_do_not_take_the_state_of_a_model():
@@ -189,12 +240,11 @@ def test_many_metrics_do_not_take_the_state_of_a_model():
 
 
 @pytest.mark.parametrize(("byzantine", "count"), [([], 3), ([3], 0)])
-@pytest.mark.parametrize(("kind", "length"), [("metric", 2), (None, 1)])
-def test_a_discounted_metric_of_an_honest_rank_warns(kind, length, byzantine, count):
+def test_a_discounted_number_of_an_honest_rank_warns(byzantine, count):
     def train():
         with dmtl.join() as peer:
             for _ in range(3):
-                peer.average(np.full(length, [0.9, 0.91, 0.89, 0.25][peer.rank]), kind=kind)
+                peer.average(np.full(1, [0.9, 0.91, 0.89, 0.25][peer.rank]))
 
     threat = {"byzantine": byzantine, "attack": "sign-flip"} if byzantine else {}
     assert record_warnings(train, screen="auto", **threat).count("unusual metric of rank 3") == count
@@ -228,10 +278,10 @@ def test_a_kind_that_cannot_work_is_refused(method, arguments, words):
         peer.average(np.ones(2), **arguments)
 
 
-def test_a_module_is_no_gradient():
+def test_a_module_is_no_metric():
     torch = pytest.importorskip("torch")
-    with dmtl.join() as peer, pytest.raises(dmtl.ConfigError, match=r"parameter\.grad"):
-        peer.average(torch.nn.Linear(2, 2), kind="gradient")
+    with dmtl.join() as peer, pytest.raises(dmtl.ConfigError, match="such as its loss"):
+        peer.average(torch.nn.Linear(2, 2), kind="metric")
 
 
 @pytest.mark.every_case

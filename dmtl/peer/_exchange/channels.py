@@ -154,6 +154,7 @@ class TensorChannel:
         """The state of the node. It is None before the first round, and on a rank that streams."""
         self.statistics = MessageStatistics.make_initial(self.view)
         self.uses_site_weights = True
+        self.checks_metrics = True
         self._dropped = DroppedNeighbours(view, plan.byzantine)
         size = plan.topology.size
         degrees = sorted(len(plan.topology.sources(rank)) for rank in range(size))
@@ -228,8 +229,18 @@ class TensorChannel:
             self._average_whole_vectors(tensors, access, edges)
         if not self.node.screen.linear:
             self._dropped.record(self.statistics)
-        if self.node.screen._follows_steps and tensors.is_metric:
+        if self.node.screen._follows_steps and tensors.is_metric and self.checks_metrics:
             self._dropped.check_metric(self.statistics)
+
+    def swap_vector(self, vector: Vec, edges: ActiveEdges) -> Mat:
+        """Send a vector (q,) on plain two-way links, and return the sources' (k, q), with NaN where none comes."""
+        rows = np.empty((len(self.view.sources), len(vector)))
+        buffers = dict(zip(self.view.sources, rows, strict=True))
+        self._wire.post(edges.ranks, vector)
+        self._loop.bytes_sent += vector.nbytes * len(edges.ranks)
+        lengths = self._wire.collect({rank: buffers[rank] for rank in edges.ranks})
+        rows[[lengths.get(rank) != vector.nbytes for rank in buffers]] = np.nan
+        return rows
 
     @property
     def _needs_distances(self) -> bool:

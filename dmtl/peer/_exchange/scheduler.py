@@ -20,11 +20,13 @@ import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import ExitStack
 from functools import lru_cache
 from typing import Any, cast
 
 import numpy as np
 
+from dmtl.core._user_seeds import IS_IN_LOOP
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
 from dmtl.peer._exchange.backend import Connection, PeerBackend, Wire
@@ -110,7 +112,7 @@ class ExchangeScheduler:
         self._requested_count = 0
         self._count_when_recorded = 0
         self._count_when_connected = 0
-        self._rounds_behind = 0
+        self.rounds_behind = 0
         """The number of exchanges by which this rank's checkpoint is older than the newest one of any rank."""
         self._warned_ranks: set[int] = set()
         self._last_key = 0
@@ -138,7 +140,7 @@ class ExchangeScheduler:
                 self.connection, self.loop, vectors, group.dtype, half_precision, algorithm, self._weight_limit
             )
             saved_state = self.saved_channels.pop(group.key, {"round": 0})
-            missed_rounds = 0 if self.channels else self._rounds_behind
+            missed_rounds = 0 if self.channels else self.rounds_behind
             channel.load_state_dict({**saved_state, "round": saved_state["round"] + missed_rounds})
             self.channels[group.key] = channel
         return self.channels[group.key]
@@ -228,7 +230,8 @@ class ExchangeScheduler:
         """Run one turn as a round of the transport, and return the keys that ranks are known to have requested."""
         handshake = self._handshake
         requested_keys: set[int] = set()
-        with np.errstate(over="ignore", invalid="ignore"):  # Malicious messages may hold any values.
+        with ExitStack() as stack, np.errstate(over="ignore", invalid="ignore"):  # Messages may hold any values.
+            stack.callback(IS_IN_LOOP.reset, IS_IN_LOOP.set(True))
             if handshake:
                 handshake.wire.run_round(
                     lambda: requested_keys.update(self._exchange_groups(handshake, group, serves_others, is_pausing))
@@ -319,7 +322,7 @@ class ExchangeScheduler:
         from different exchanges.
         """
         keys, counts = zip(*self.backend.allgather([group.key, self.exchange_count]), strict=True)
-        self._rounds_behind = max(counts) - self.exchange_count
+        self.rounds_behind = max(counts) - self.exchange_count
         if len(set(counts)) > 1:  # The compressor's copies at the two ends of an edge would differ.
             self.saved_channels = {
                 key: {name: value for name, value in saved_state.items() if not name.startswith("channel")}

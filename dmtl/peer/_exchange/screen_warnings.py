@@ -25,14 +25,15 @@ class ScreenWarnings:
         """Warn if the screen has returned NaN."""
         guard = self._node.rule.guard
         if guard and guard.complaint:
-            self._warn_once(guard.describe_failures(self._node.view.rank))
+            self.warn_once(guard.describe_failures(self._node.view.rank))
 
     def warn_on_first_rank(self, text: str) -> None:
         """Issue a warning on the program that all ranks run. Only the first honest rank does so."""
         if self._is_first:
-            self._warn_once(text)
+            self.warn_once(text)
 
-    def _warn_once(self, text: str) -> None:
+    def warn_once(self, text: str) -> None:
+        """Issue a warning, unless this rank has done so before."""
         if text not in self._loop.warnings:
             self._loop.warnings.add(text)
             issue_warnings([text])

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from itertools import accumulate
 from math import prod
+from numbers import Real
+from operator import is_
 from typing import Any
 
 import numpy as np
@@ -22,7 +24,7 @@ from dmtl.peer._tensors.names import (
     select_module_parameters,
 )
 
-__all__ = ["FlatTensors", "Signature", "flatten_model", "is_module"]
+__all__ = ["FlatTensors", "Signature", "convert_to_floats", "flatten_model", "is_module", "map_leaves"]
 
 ALLOWED_MODELS = "a torch.nn.Module, an array or tensor, or a list or dictionary of these"
 _FLOAT32 = np.dtype(np.float32)
@@ -108,13 +110,12 @@ class FlatTensors:
 
     def get_updated_source(self) -> Any:
         """Return the user's object or, if it has immutable arrays, a new object with the written values."""
-        if not self._staged:
-            return self._source
-        tensors_and_copies = ((self.tensors[index], copy) for index, copy in self._staged.items())
-        replacements = {
-            id(tensor): copy.reshape(tensor.shape) for tensor, copy in tensors_and_copies if not _is_writable(tensor)
-        }
-        return _replace_leaves(self._source, replacements) if replacements else self._source
+        replacements = {id(tensor): tensor.item() for tensor in self.tensors if type(tensor) is _Number}
+        for index, copy in self._staged.items():
+            if not _is_writable(tensor := self.tensors[index]):
+                library = np if isinstance(tensor, np.ndarray) else tensor.__array_namespace__()
+                replacements[id(tensor)] = library.asarray(copy.reshape(tensor.shape))
+        return map_leaves(lambda leaf: replacements.get(id(leaf), leaf), self._source) if replacements else self._source
 
     def unflatten(self, vector: Vec) -> list[Any]:
         """Split a vector (d,) into PyTorch tensors with these shapes and devices; on the CPU they are views of it."""
@@ -239,20 +240,27 @@ def _iterate_leaves(source: Any, name: str) -> Iterator[tuple[str, Any]]:
         raise ConfigError(f"a model holds {type(source).__name__}. Average {ALLOWED_MODELS}.")
 
 
-def _replace_leaves(source: Any, replacements: Mapping[int, Any]) -> Any:
-    """Return a copy of nested containers in which arrays are swapped for ``replacements``, which is keyed by ``id``.
-
-    Each new array is converted to the library of the array that it replaces.
-    """
-    if isinstance(source, Mapping):
-        return {key: _replace_leaves(value, replacements) for key, value in source.items()}
-    if isinstance(source, list | tuple):
-        parts = [_replace_leaves(value, replacements) for value in source]
-        return type(source)(*parts) if hasattr(source, "_fields") else type(source)(parts)
-    if id(source) not in replacements:
+def map_leaves(function: Callable[[Any], Any], source: Any) -> Any:
+    """Return nested containers with ``function`` applied to each leaf. Only those in which a leaf changes are new."""
+    if not isinstance(source, Mapping | list | tuple):
+        return function(source)
+    old_parts = list(source.values() if isinstance(source, Mapping) else source)
+    parts = [map_leaves(function, part) for part in old_parts]
+    if all(map(is_, parts, old_parts)):
         return source
-    return (
-        replacements[id(source)]
-        if isinstance(source, np.ndarray)
-        else source.__array_namespace__().asarray(replacements[id(source)])
-    )
+    if isinstance(source, Mapping):
+        return dict(zip(source, parts, strict=True))
+    return type(source)(*parts) if hasattr(source, "_fields") else type(source)(parts)
+
+
+class _Number(np.ndarray[Any, Any]):
+    """An array that stands for a number, and that ``get_updated_source`` turns into a float."""
+
+
+def convert_to_floats(leaf: Any) -> Any:
+    """Return a number, or an array of integers or booleans, as an array of floats. Other objects pass unchanged."""
+    if isinstance(leaf, Real | np.bool_):
+        return np.array(leaf, float).view(_Number)
+    if str(getattr(leaf, "dtype", "")).removeprefix("torch.").startswith(("int", "uint", "bool")):
+        return leaf.double() if hasattr(leaf, "double") else np.array(leaf, float)
+    return leaf

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
@@ -26,7 +28,7 @@ _GRADIENTS = (
 )
 _SHARED_STATE = (
     "arrays or modules of one shape share one state if they are averaged in turn, which can spoil the training. Pass "
-    "them together in one list, or each in a dictionary or ModuleDict with a key of its own."
+    "them together in one list, each in a dictionary or ModuleDict with a key of its own, or for gradients the module."
 )
 
 
@@ -38,6 +40,7 @@ class ArrayMonitor:
         self._first_tensors: WeakValueDictionary[int, Any] = WeakValueDictionary()
         """The first tensor of each model that the loop has passed and still holds, by its ``id``."""
         self._last_id = 0
+        self._seeks_parameters = isinstance(group, SummedGradients)
         self._result_sample: Vec | None = None
         self._changed_exchanges = 0
 
@@ -45,6 +48,13 @@ class ArrayMonitor:
         """Issue the warnings that are due for the tensors which the loop is about to exchange."""
         group = self._group
         first_tensor = group.model.tensors[0]
+        if self._seeks_parameters and type(first_tensor).__name__ == "Tensor":  # zero_grad replaces the tensors.
+            parameter_class = sys.modules["torch"].nn.Parameter
+            owners = [item for item in self._first_tensors.values() if getattr(item, "grad", None) is first_tensor]
+            candidates = owners or gc.get_referrers(parameter_class)
+            owners = [item for item in candidates if type(item) is parameter_class and item.grad is first_tensor]
+            self._seeks_parameters = bool(owners)
+            first_tensor = [*owners, first_tensor][0]
         has_returned = id(first_tensor) in self._first_tensors and id(first_tensor) != self._last_id
         self._last_id = id(first_tensor)
         with suppress(TypeError):  # Some libraries allow no weak reference to their arrays.

@@ -17,11 +17,11 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.peer._exchange.channels import split_into_chunks
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
-from dmtl.peer._tensors.arrays import FlatTensors, Signature, flatten_model, is_module
+from dmtl.peer._tensors.arrays import FlatTensors, Signature, convert_to_floats, flatten_model, is_module, map_leaves
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import BufferMonitor, SharingRules, refuse_buffers
 from dmtl.peer._training.array_warnings import ArrayMonitor
-from dmtl.peer._training.plain_arrays import AveragedArrays, Kind, SummedGradients, check_kind
+from dmtl.peer._training.plain_arrays import AveragedArrays, Kind, Metrics, ModuleGradients, SummedGradients, check_kind
 from dmtl.peer._training.probed import make_coupled_tensors
 from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors
 from dmtl.peer._training.starts import InitialWeights
@@ -39,6 +39,9 @@ _Label = tuple[str, Signature]
 class ModelAverager:
     """The implementation of ``average``, ``begin``, ``finish`` and ``agree`` for one peer."""
 
+    has_common_start = True
+    """Whether ranks agree on the weights of an untrained module before they average its gradients."""
+
     def __init__(self, scheduler: ExchangeScheduler, rules: SharingRules, coupling: Coupling | None) -> None:
         self._scheduler = scheduler
         self._rules = rules
@@ -48,6 +51,8 @@ class ModelAverager:
         self._monitors: dict[_Label, ArrayMonitor] = {}
         self._models: dict[_Label, Any] = {}
         """The user's object that holds the tensors of each group."""
+        self._modules: dict[tuple[int, ...], ModuleGradients] = {}
+        """The group of each module whose gradients are averaged, by the ids of its parameters."""
         self._saved_states: dict[str, Any] = {}
         self._change: Vec | None = None
         """The change (d,) that ``finish`` adds to the model. It is valid once the messages have arrived."""
@@ -64,7 +69,7 @@ class ModelAverager:
         stated_kind = check_kind(kind, model, judge is not None, self.coupling is not None)
         group = self._get_group(model, weight, judge, stated_kind)
         self._scheduler.exchange(group)
-        return self._record_result((stated_kind, group.signature))
+        return self._record_result(stated_kind, group)
 
     def begin(self, model: Any, weight: float, kind: Kind | None) -> None:
         """Start a non-blocking exchange of a snapshot of the model."""
@@ -93,11 +98,11 @@ class ModelAverager:
         for offset, length in split_into_chunks(tensors.size):
             chunk = tensors.read(np.empty(length, tensors.dtype), offset)
             tensors.write(chunk + change[offset : offset + length], offset)
-        return self._record_result((self._kind_in_flight, group.signature))
+        return self._record_result(self._kind_in_flight, group)
 
-    def agree(self, model: Any) -> Any:
+    def agree(self, model: Any, buffers: bool = True) -> Any:
         """Give the model the initial weights on which the ranks agree; return it, or a new object if immutable."""
-        tensors = flatten_model(model, self._rules)
+        tensors = flatten_model(model, self._rules, buffers)
         agreement = InitialWeights(tensors, TensorView(tensors.size, tensors.to_vector), may_change=True)
         self._scheduler.connect(agreement)
         if self._scheduler.connection and not self._scheduler.is_synchronous:
@@ -110,7 +115,7 @@ class ModelAverager:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the states of coupled groups, the running sums, and the result of an unfinished exchange."""
-        state = dict(self._saved_states)
+        state = self._saved_states | {group.tag: group.state_dict() for group in self._modules.values()}
         for label, group in self._groups.items():
             if isinstance(group, CoupledTensors | SummedGradients):
                 state[_name_state(label)] = group.state_dict()
@@ -123,17 +128,41 @@ class ModelAverager:
         self._change = saved_state.pop("change", None)
         self._kind_in_flight = saved_state.pop("kind", "")
         self._saved_states = saved_state
+        self.has_common_start = False
 
-    def _record_result(self, label: _Label) -> Any:
+    def _record_result(self, kind: str, group: AveragedTensors | CoupledTensors) -> Any:
         """Return the user's object with a group's result, which is a new object if its arrays are immutable."""
-        self._monitors[label].record_result()
-        self._models[label] = self._groups[label].model.get_updated_source()
+        if isinstance(group, ModuleGradients):
+            return group.fill_gradients()
+        self._monitors[label := (kind, group.signature)].record_result()
+        self._models[label] = group.model.get_updated_source()
         return self._models[label]
+
+    def _get_module_group(self, module: Any, weight: float | None) -> ModuleGradients:
+        """Return the group of a module's gradients. Ranks match their modules by the order of their first use."""
+        ids = tuple(map(id, module.parameters()))
+        if ids not in self._modules:
+            is_new = all(isinstance(group, AveragedArrays) for group in self._scheduler.groups)
+            is_new &= all(map(set(ids).isdisjoint, self._modules))  # An agreement would bypass the screen.
+            if self.has_common_start and is_new and self._scheduler.backend.settings.get("transport") != "async":
+                self.agree(module, buffers=False)
+            group = self._modules[ids] = ModuleGradients(self._scheduler, module)
+            sample = group.state_dict()["sample"]
+            matches = {tag: state["sample"] == sample for tag, state in self._saved_states.items() if "sample" in state}
+            group.tag = max(matches, key=matches.__getitem__, default=f"gradient {len(self._modules)}")
+            group.other_sums = self._saved_states.pop(group.tag, {}).get("sums", {})
+            self._scheduler.groups.append(group)
+        group = self._modules[ids]
+        group.weight = group.weight if weight is None else weight
+        group.read_gradients(flatten_model(module, self._rules, buffers=False))
+        return group
 
     def _get_group(
         self, model: Any, weight: float | None, judge: Callable[[], Any] | None, kind: str
     ) -> AveragedTensors | CoupledTensors:
         """Return a model's group, with its current tensors. A ``weight`` of None keeps the weight and the judge."""
+        if kind == "gradient" and is_module(model):
+            return self._get_module_group(model, weight)
         # In a loop that also shares a module or an optimiser, arrays are metrics such as a loss: they are averaged.
         is_metric = kind == "metric" or (not (kind or is_module(model)) and any(map(is_module, self._models.values())))
         has_optimizer = any(group.always_served for group in self._scheduler.groups)
@@ -153,6 +182,8 @@ class ModelAverager:
         group.set_tensors(tensors)
         if weight is not None:
             self._monitors[label].check_input()
+        if isinstance(group, SummedGradients):
+            group.is_finite = tensors.norm() < np.inf
         if is_module(model) and not coupling:
             self._buffer_monitor.check(model)
         return group
@@ -161,7 +192,7 @@ class ModelAverager:
         """Return a flat view of the model's shared tensors, which has no buffers under a multi-task method."""
         is_strict = is_module(model) or not (self._scheduler.groups or kind == "metric")
         rules = self._rules if is_strict else self._rules._replace(strict=False)
-        return flatten_model(model, rules, buffers=coupling is None)
+        return flatten_model(map_leaves(convert_to_floats, model) if kind == "metric" else model, rules, not coupling)
 
     def _add_group(
         self, model: Any, tensors: FlatTensors, coupling: Coupling | None, kind: str
@@ -191,7 +222,8 @@ class ModelAverager:
             group = AveragedTensors(scheduler, get_tensors)
             group.checks_initialisation = not (scheduler.exchange_count or scheduler.connection)
         else:
-            group = (SummedGradients if kind == "gradient" else AveragedArrays)(scheduler, get_tensors, tensors, kind)
+            group_class = {"gradient": SummedGradients, "metric": Metrics}.get(kind, AveragedArrays)
+            group = group_class(scheduler, get_tensors, tensors, kind)
         if isinstance(group, CoupledTensors | SummedGradients) and _name_state(label) in self._saved_states:
             group.load_state_dict(self._saved_states.pop(_name_state(label)))
         scheduler.groups.append(group)

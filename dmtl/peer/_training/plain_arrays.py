@@ -1,4 +1,4 @@
-"""Tensor groups of plain arrays, whose *kind* says whether they are a model, a gradient or a metric.
+"""Tensor groups of arrays, whose *kind* says whether they are a model, a gradient or a metric.
 
 Theory of operation
 -------------------
@@ -6,42 +6,48 @@ Neighbours that average gradients get different results, so their models drift a
 SGD is its first value minus the step size times the sum of all results so far. So a rank exchanges that sum plus its
 new gradient, as if it were a model, and returns how far the sum has moved. Whatever a screen clips or a link loses in
 one round remains as a difference between the sums, which later rounds make up for.
+
+A metric is the exact average of the weighted values over that of the weights. A missing message counts as NaN, which
+spreads to all ranks. They then take the mean of the first messages, which are their neighbours' own values.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf, prod
 from typing import Any, Literal
 
 import numpy as np
 
+from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.core._needs import Content
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import STEP_SIZE_ADVICE, ConfigError, DivergedError
 from dmtl.core.types import Mat, Vec
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, make_vector_access
 from dmtl.peer._exchange.handshake import ActiveEdges
+from dmtl.peer._exchange.records import MessageStatistics
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors, is_module
 from dmtl.peer._training.sharing import AveragedTensors, classify_arrays
 
-__all__ = ["AveragedArrays", "Kind", "SummedGradients", "check_kind"]
+__all__ = ["AveragedArrays", "Kind", "Metrics", "ModuleGradients", "SummedGradients", "check_kind"]
 
 Kind = Literal["model", "gradient", "metric"]
 _CONTENTS = {"model": Content.MODEL, "gradient": Content.MODEL, "metric": Content.METRIC}
 """What the screen gets for each kind."""
+_NOT_THE_MEAN = "a metric is a neighbourhood's value, not the mean over all sites, {}. peer.log keeps each site's."
+_MISSED_STEPS = "rank {} has missed steps, and kind='gradient' needs equally many on all ranks. Use peer.optimizer."
+_OVERFLOW = "rank {} leaves out a gradient that is not finite. With GradScaler, call unscale_ before peer.average."
 
 
 def check_kind(kind: Kind | None, model: Any, has_judge: bool, is_coupled: bool) -> str:
-    """Return the kind of plain arrays, or an empty string for None and for a module; raise ConfigError if invalid."""
+    """Return the kind, or an empty string for None and for the model of a module; raise ConfigError if invalid."""
     if kind is None:
         return ""
     if not isinstance(kind, str) or kind not in _CONTENTS:
         raise ConfigError(f"kind is {kind!r}. Give 'model', 'gradient' or 'metric'.")
-    if kind != "model" and is_module(model):
-        raise ConfigError(
-            f"kind={kind!r} comes with a module, whose parameters are a model. Pass tensors, such as "
-            f"the parameter.grad of each parameter."
-        )
+    if kind == "metric" and is_module(model):
+        raise ConfigError("kind='metric' comes with a module. Pass numbers or tensors, such as its loss.")
     if kind != "model" and has_judge:
         raise ConfigError(f"kind={kind!r} comes with a judge, which scores models. Leave out judge.")
     if kind == "gradient" and is_coupled:
@@ -49,7 +55,7 @@ def check_kind(kind: Kind | None, model: Any, has_judge: bool, is_coupled: bool)
             "kind='gradient' trains one common model, and the method keeps a model for each site. Pass the model "
             "after its step, or use method='average'."
         )
-    return "" if is_module(model) else kind
+    return "" if kind == "model" and is_module(model) else kind
 
 
 class AveragedArrays(AveragedTensors):
@@ -69,13 +75,52 @@ class AveragedArrays(AveragedTensors):
         texts = {"": "no kind"} | {kind: f"kind={kind!r}" for kind in _CONTENTS}
         for kind, text in texts.items():
             if key == self._compute_key(kind):
-                own_rank = self.scheduler.backend.rank
-                return f"rank {rank} states {text}, and rank {own_rank} {texts[self.tag]}. State one kind on all ranks."
+                own_text = f"rank {self.scheduler.backend.rank} {texts[self.tag.partition(' ')[0]]}"
+                return f"rank {rank} states {text}, and {own_text}. State one kind on all ranks."
         return ""
+
+
+class Metrics(AveragedArrays):
+    """Metrics, which are replaced by their mean over all ranks that request it. The others only pass on messages."""
+
+    def _average_chunks(self, access: ChunkAccess, edges: ActiveEdges | None) -> TensorChannel:
+        assert self.scheduler.connection is not None
+        plan = self.scheduler.connection.plan
+        channel = self.scheduler.get_channel(self, half_precision=self.model.half_precision)
+        is_imperfect = channel.node.channel or plan.byzantine or plan.topology.directed
+        if is_imperfect or not (edges and channel.node.screen.linear):
+            channel.checks_metrics = False
+            reason = "behind a screen, under attack, or on imperfect or one-way links"
+            channel.warnings.warn_on_first_rank(_NOT_THE_MEAN.format(reason))
+            return super()._average_chunks(access, edges)
+        edges.resolve()
+        terms = np.zeros(self.model.size + 1)
+        if is_requested := edges.own_header.key == self.key:
+            access.read(terms[None, :-1], 0)
+            terms = np.append(terms[:-1], 1) * (self.weight or 1.0)
+        first_rows = channel.swap_vector(terms, edges)
+        averaging = Averaging(terms)
+        for _ in plan.info.roots:
+            rows = channel.swap_vector(averaging.x, edges) if averaging.done else first_rows
+            averaging = averaging.advance(rows, np.ones(len(rows), bool), plan.info.roots)
+        sums = averaging.x
+        for _ in range(edges.handshake.hops):  # With equal bits, all ranks take the same decisions.
+            sums = np.maximum(sums, channel.swap_vector(sums, edges).max(axis=0))
+        is_valid = np.isfinite(first_rows).all(axis=1) & (first_rows[:, -1] >= 0)
+        channel.statistics = MessageStatistics(is_valid.astype(float), np.where(is_valid, 0, -1))
+        if is_requested:
+            if not (np.isfinite(sums).all() and sums[-1] > 0):
+                sums = terms + first_rows[is_valid].sum(axis=0)
+                channel.warnings.warn_once(_NOT_THE_MEAN.format("because one is missing or not finite"))
+            access.write([sums[:-1] / sums[-1]], 0)
+        return channel
 
 
 class SummedGradients(AveragedArrays):
     """Gradients or updates, which are replaced by the change of their screened running sum."""
+
+    is_finite = True
+    """Whether the loop's gradient is finite. Otherwise it adds nothing to the sum, and stays as it is."""
 
     def __init__(
         self, scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], tensors: FlatTensors, kind: str
@@ -83,7 +128,7 @@ class SummedGradients(AveragedArrays):
         super().__init__(scheduler, get_tensors, tensors, kind)
         self._sum: Vec = np.zeros(tensors.size, tensors.dtype)
         self._returned_sum: Vec = self._sum
-        """The sum (d,) of the results that the loop has got. It is a separate array only after serving others."""
+        """The sum (d,) of the results that the loop has got. It may be the same array."""
 
     def state_dict(self) -> dict[str, Any]:
         """Return the running sum, and the part of it that the loop has got if that differs."""
@@ -95,8 +140,20 @@ class SummedGradients(AveragedArrays):
         self._sum = saved_state["sum"]
         self._returned_sum = saved_state.get("returned", self._sum)
 
-    def serve(self, edges: ActiveEdges | None) -> TensorChannel:
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Average the sum with the loop's gradient, if that is finite."""
+        if self.scheduler.rounds_behind:
+            self._warn(_MISSED_STEPS)
+        if self.is_finite or not self.scheduler.connection:
+            return super().exchange(edges)
+        if self.snapshot is not None:
+            self.snapshot[...] = 0
+            self.snapshot = None
+        return self.serve(edges, _OVERFLOW)
+
+    def serve(self, edges: ActiveEdges | None, warning: str = _MISSED_STEPS) -> TensorChannel:
         """Average the sum without a new gradient. The loop gets this change with its next result."""
+        self._warn(warning)
         if self._returned_sum is self._sum:
             self._returned_sum = self._sum.copy()
         return self._average_sum(make_vector_access([self._sum], [self._sum]), edges)
@@ -119,3 +176,48 @@ class SummedGradients(AveragedArrays):
         channel = self.scheduler.get_channel(self)  # Half precision would round small gradients out of the sum.
         channel.average(self.view, access, edges)
         return channel
+
+    def _warn(self, text: str) -> None:
+        self.scheduler.get_channel(self).warnings.warn_once(text.format(self.scheduler.backend.rank))
+
+
+class ModuleGradients(SummedGradients):
+    """The gradients of one PyTorch module. A layer that is frozen keeps its sum until it trains again."""
+
+    def __init__(self, scheduler: ExchangeScheduler, module: Any) -> None:
+        super().__init__(scheduler, lambda: self.model, FlatTensors({}), "gradient")
+        self._parameters = list(module.parameters())
+        self.other_sums: dict[str, Mat] = {}
+        """The sum and the returned sum (2, n) of each parameter that the group does not hold at present."""
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the sum of each parameter, and a sample of the weights, by which a resumed loop finds the module."""
+        parts = self._split(np.stack([self._sum, self._returned_sum]))
+        sample = repr([weight.detach().flatten()[:1].tolist() for weight in self._parameters])
+        return {"sums": self.other_sums | dict(zip(map(repr, self.signature), parts, strict=True)), "sample": sample}
+
+    def read_gradients(self, weights: FlatTensors) -> None:
+        """Make the gradients of the shared ``weights`` the group's tensors, with zeros in place of None."""
+        gradients = [weight.grad for weight in self._parameters if weight.grad is not None]  # Private ones count too.
+        if any(weight.grad is not None and weight.grad.is_sparse for weight in weights.tensors):
+            raise ConfigError("the module has a sparse gradient. Give its layers sparse=False, or use peer.optimizer.")
+        self.is_finite = all(gradient.is_sparse or gradient.isfinite().all() for gradient in gradients)
+        if not (self.is_finite or weights.norm() < inf):
+            raise DivergedError(f"the weights of rank {self.scheduler.backend.rank} are not finite. {STEP_SIZE_ADVICE}")
+        if weights.signature != self.signature:
+            sums = self.other_sums = self.state_dict()["sums"]
+            parts = [sums.pop(repr(entry), np.zeros((2, prod(entry[1])))) for entry in weights.signature]
+            self._sum, self._returned_sum = (np.hstack(row, dtype=weights.dtype) for row in zip(*parts, strict=True))
+        self._weights = weights
+        tensors = (weight.new_zeros(weight.shape) if weight.grad is None else weight.grad for weight in weights.tensors)
+        self.set_tensors(FlatTensors(dict(zip(dict(weights.signature), tensors, strict=True))))
+
+    def fill_gradients(self) -> Any:
+        """Return the module. A gradient stays None if no rank has one, so that its sum has moved by rounding only."""
+        for weight, result, part in zip(self._weights.tensors, self.model.tensors, self._split(self._sum), strict=True):
+            if weight.grad is None and (result.abs() > 16 * np.spacing(abs(part).max(initial=0))).any():
+                weight.grad = result
+        return self._weights.get_updated_source()
+
+    def _split(self, array: Mat) -> list[Mat]:
+        return np.split(array, np.cumsum([prod(shape) for _, shape in self.signature]), axis=-1)[:-1]
