@@ -204,7 +204,7 @@ def test_lightning_keeps_a_named_version_and_resumes_from_last(tmp_path, has_own
     settings = {"saver": find_saver, "version": lambda rank: f"first{rank * has_own_versions}", "max_steps": 5}
     stopped = with_lightning(tmp_path, "average", **settings)
     assert with_lightning(tmp_path, "average", lambda rank: "last", rows=(4, 4, 4), **settings) == stopped
-    assert len([*tmp_path.glob("**/lightning_logs/first*")]) == 3
+    assert len([*tmp_path.glob("*/first*" if has_own_versions else "rank-*/*/first0")]) == 3
 
 
 def test_a_common_version_whose_last_checkpoint_would_be_lost_is_refused(tmp_path):
