@@ -199,10 +199,12 @@ class RunningMean:
 
     def __init__(self):
         self.count = 0
+        self.offset = 0
 
     def __call__(self, rows, rng=None):
         self.count += 1
-        return rows.mean(axis=0) / self.count + (self.count > 2 and (rng or np.random.RandomState(0)).randint(9))
+        self.offset += self.count > 2 and 1 + (rng or np.random.RandomState(0)).randint(9)
+        return rows.mean(axis=0) / self.count + self.offset
 
 
 class RunningMeanWithoutArgument(RunningMean):

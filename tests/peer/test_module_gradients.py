@@ -89,6 +89,21 @@ def test_a_drawn_loop_gets_the_gradients_of_the_mean_loss(seed):
     assert not texts
 
 
+def test_a_layer_that_no_rank_uses_any_longer_keeps_its_gradient_of_none():
+    def train():
+        layers = make_layers().float()
+        are_unused = []
+        with dmtl.join() as peer:
+            for step in range(4):
+                layers.zero_grad()
+                layers[step > 0](torch.full((4,), 1.0 + peer.rank)).square().sum().backward()
+                peer.average(layers, 3 + peer.rank, kind="gradient")
+                are_unused.append([layer.weight.grad is None for layer in layers])
+        return are_unused
+
+    assert spawn_and_record(train, ranks=7)[0] == [[[False, True, True], *[[True, False, True]] * 3]] * 7
+
+
 def train_pair(kind, steps, states=None, freezes=False):
     """Train two equal networks in turn by SGD, and return them with the peer's state."""
     with dmtl.join() as peer:
