@@ -18,7 +18,11 @@ from dmtl.experiment.stages.network import Network
 __all__ = ["choose_defence_rules"]
 
 
-class _Format17(DefenceRules):
+class _Format18(DefenceRules):
+    clips_only_models = False
+
+
+class _Format17(_Format18):
     def has_tolerance(
         self, config: Config, method: Method, network: Network, tasks: Sequence[Task], is_neural: bool
     ) -> bool:
@@ -101,7 +105,8 @@ class _Format6(_Format7):
         return [{"name": "cs-plus", "b": self.choose_budget(network)}]
 
 
-_EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9, 15: _Format15, 16: _Format16, 17: _Format17}
+_EARLIER_RULES: dict[int, type[DefenceRules]] = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9}
+_EARLIER_RULES |= {15: _Format15, 16: _Format16, 17: _Format17, 18: _Format18}
 
 
 def choose_defence_rules(format_version: int) -> DefenceRules:

@@ -212,6 +212,14 @@ def test_a_common_version_whose_last_checkpoint_would_be_lost_is_refused(tmp_pat
         with_lightning(tmp_path, "average", saver=lambda rank: {"save_last": True}, version=lambda rank: "first")
 
 
+@pytest.mark.filterwarnings("ignore:.*exists and is not empty")
+def test_a_second_start_with_a_common_numbered_version_says_that_it_starts_afresh(tmp_path):
+    settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: 0, "max_steps": 5}
+    with_lightning(tmp_path, "average", **settings)
+    with pytest.warns(UserWarning, match="starts afresh.*its own version or dirpath"):
+        with_lightning(tmp_path, "average", **settings)
+
+
 def test_every_site_writes_its_logs_whatever_rank_lightning_has_read_from_slurm(tmp_path, monkeypatch):
     monkeypatch.setattr(needs("lightning.pytorch.utilities", "lightning").rank_zero_only, "rank", 2)
     with_lightning(tmp_path, "average", version=lambda rank: f"site{rank}", max_steps=2, log_every_n_steps=1)

@@ -13,8 +13,11 @@ from dmtl.peer._frameworks.base import SiteCallback, is_same_folder, is_same_pat
 from dmtl.peer._training.hooks import STATE_KEY
 from dmtl.peer.peer import end_training, flush_steps
 from dmtl.peer.process_groups import refuse_ddp
+from dmtl.runtime.observers import issue_warnings
 
 __all__ = ["LightningEvents"]
+
+_RESUME = "To resume, pass that path, or give each rank its own version or dirpath."
 
 
 class LightningEvents(SiteCallback):
@@ -41,6 +44,10 @@ class LightningEvents(SiteCallback):
         if is_same_path(self._peer, path) and is_default and not (version and has_last):
             rank_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"), version=version)
             trainer.loggers = [rank_logger, *trainer.loggers[1:]]
+            # A logger does not show whether its number is fixed, but an earlier start has then used that number.
+            last = os.path.join(rank_logger.root_dir, f"version_{logger.version}", "checkpoints", "last.ckpt")
+            if has_last and not trainer.ckpt_path and os.path.exists(last):
+                issue_warnings([f"this training starts afresh, and ckpt_path='last' does not find {last}. {_RESUME}"])
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         """Attach the optimisers, and load the state of the network if the Trainer resumes."""
