@@ -215,6 +215,7 @@ def test_a_common_version_whose_last_checkpoint_would_be_lost_is_refused(tmp_pat
 @pytest.mark.filterwarnings("ignore:.*exists and is not empty")
 def test_a_second_start_with_a_common_numbered_version_says_that_it_starts_afresh(tmp_path):
     settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: 0, "max_steps": 5}
+    settings |= {"log_every_n_steps": 1}
     with_lightning(tmp_path, "average", **settings)
     with pytest.warns(UserWarning, match="starts afresh.*its own version or dirpath"):
         with_lightning(tmp_path, "average", **settings)
