@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl._mixed.population import MANY_PARAMETERS
+from dmtl._mixed.likelihoods import expand_loss
+from dmtl._mixed.marginal import MANY_PARAMETERS
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
 
@@ -39,6 +40,15 @@ class RowSpan:
     def project_covariance(self, covariance: Mat) -> Mat:
         """Return the covariance of the coordinates in the span, given the ``covariance`` (d, d) of the model."""
         return covariance if self._basis is None else self._basis.T @ covariance @ self._basis
+
+    def condition(self, covariance: Mat, model: Vec) -> Mat:
+        """Return the posterior covariance for a prior ``covariance`` (d, d), with the loss expanded at ``model``."""
+        curvature = expand_loss(self.rows, self.project(model)).curvature
+        system = np.eye(len(curvature)) + self.project_covariance(covariance) @ curvature
+        if self._basis is None:
+            return np.linalg.solve(system, covariance)
+        cross_covariance = covariance @ self._basis
+        return covariance - cross_covariance @ curvature @ np.linalg.solve(system, cross_covariance.T)
 
     def embed(self, coordinates: Vec) -> Vec:
         """Return the vector (d,) of the span that has these ``coordinates``."""

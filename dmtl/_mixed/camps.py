@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 
 from dmtl._linear.numerics import normalise_log_weights
 from dmtl._mixed import screen
-from dmtl._mixed.marginal import Batch, compute_hat_blocks, list_batches
+from dmtl._mixed.marginal import MANY_PARAMETERS, Batch, compute_hat_blocks, invert_in_row_space, list_batches
 from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design, Tasks, remove_intercepts
 from dmtl._mixed.units import MIN_VARYING_SHARE
@@ -318,6 +318,17 @@ def _improve_camps(rows: _Rows, population_evidence: Vec, step: _Step, share: fl
 def _fit_means(rows: _Rows, members: Mask, variances: Block) -> tuple[Block, Block]:
     """Return the mean (s, d, 1) of each camp and its covariance (s, d, d), for rows with ``variances`` (s, n, r)."""
     parameter_count = rows.x.shape[2]
+    # Under the prior of the mean, its slopes explain the members' targets, each column an equal part.
+    sizes = members @ rows.squares
+    signal = members @ np.vecdot(rows.y, rows.y) + screen.TINY
+    ridges = np.where(sizes > 0, sizes * np.count_nonzero(sizes, axis=1)[:, None] / signal[:, None], 1.0)
+    if parameter_count > max(members.sum(axis=1).max() * rows.y.shape[1], MANY_PARAMETERS):
+        camps = zip(members, np.sqrt(variances)[..., None], strict=True)
+        camp_rows = ((rows.x[camp] / roots[camp]).reshape(-1, parameter_count) for camp, roots in camps)
+        inverses = [*map(invert_in_row_space, camp_rows, 1 / ridges)]
+        if all(inverse is not None for inverse in inverses):
+            covariances = np.array(inverses)
+            return covariances @ np.tensordot(members[..., None] * rows.y / variances, rows.x)[..., None], covariances
     precisions = np.zeros((len(members), parameter_count, parameter_count))
     linear_terms = np.zeros((len(members), 1, parameter_count))
     for tasks, real_rows in rows.batches:
@@ -328,10 +339,6 @@ def _fit_means(rows: _Rows, members: Mask, variances: Block) -> tuple[Block, Blo
         x = (rows.x[tasks, real_rows] * factors[..., None]).reshape(len(starts), -1, parameter_count)
         precisions[starts] += x.mT @ x
         linear_terms[starts] += (rows.y[tasks, real_rows] * factors).reshape(len(starts), 1, -1) @ x
-    # Under the prior of the mean, its slopes explain the members' targets, each column an equal part.
-    sizes = members @ rows.squares
-    signal = members @ np.vecdot(rows.y, rows.y) + screen.TINY
-    ridges = np.where(sizes > 0, sizes * np.count_nonzero(sizes, axis=1)[:, None] / signal[:, None], 1.0)
     covariances = np.linalg.inv(precisions + ridges[:, None, :] * np.eye(parameter_count))
     return covariances @ linear_terms.mT, covariances
 

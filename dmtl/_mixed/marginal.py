@@ -23,6 +23,7 @@ from dmtl._mixed.summary import ROUNDING, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = [
+    "MANY_PARAMETERS",
     "MANY_ROWS",
     "Batch",
     "Mean",
@@ -31,6 +32,7 @@ __all__ = [
     "eigendecompose_in_batches",
     "estimate_mean",
     "find_determined_bases",
+    "invert_in_row_space",
     "invert_precision",
     "list_batches",
     "whiten_in_batches",
@@ -39,6 +41,9 @@ __all__ = [
 
 MANY_ROWS = 48
 """From this many pseudo-rows on, one call for each task, without its padding, is faster than one call for all."""
+MANY_PARAMETERS = 100
+_MAX_ROW_SIGNAL = 1e8
+"""Rows that narrow a prior variance by more than this factor leave too few digits for Woodbury's identity."""
 MANY_TASKS = 100
 """From this many tasks on, forward substitution for all tasks at once is faster than a general inversion."""
 
@@ -177,7 +182,9 @@ def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec, ranks: NDA
     x = rows.x[is_row]
     x *= roots[is_row][:, None]
     y = (rows.y * roots)[is_row]
-    covariance = invert_precision(x.T @ x + np.diag(1 / prior_variances))
+    covariance = invert_in_row_space(x, prior_variances)
+    if covariance is None:
+        covariance = invert_precision(x.T @ x + np.diag(1 / prior_variances))
     mean = covariance @ (y @ x)
     # One step of iterative refinement: with collinear columns, the product above loses about ten digits.
     misfit = y - x @ mean
@@ -196,6 +203,19 @@ def find_determined_bases(x: Block) -> tuple[Mat, Mat]:
     eigenvalues, eigenvectors = np.linalg.eigh(all_rows.T @ all_rows)
     is_determined = eigenvalues > ROUNDING * eigenvalues[-1]
     return eigenvectors[:, is_determined], eigenvectors[:, ~is_determined]
+
+
+def invert_in_row_space(x: Mat, variances: Vec) -> Mat | None:
+    """Return (X'X + diag(1 / variances))^-1 by Woodbury's identity, or None if that is no faster or is inaccurate."""
+    if x.shape[1] <= max(len(x), MANY_PARAMETERS) or not np.square(x).sum(axis=0) @ variances < _MAX_ROW_SIGNAL:
+        return None
+    from scipy.linalg import solve_triangular
+
+    scaled_x = x * np.sqrt(variances)
+    factor = np.linalg.cholesky(scaled_x @ scaled_x.T + np.eye(len(x)))
+    gains = solve_triangular(factor, x * variances, lower=True, check_finite=False)
+    covariance: Mat = np.diag(variances) - gains.T @ gains
+    return covariance
 
 
 def invert_precision(precision: Mat) -> Mat:

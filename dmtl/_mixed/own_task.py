@@ -13,6 +13,7 @@ from typing import cast
 
 import numpy as np
 
+from dmtl._mixed._span import RowSpan
 from dmtl._mixed.alone import LEVEL_PRIOR_VARIANCE, Alone, fit_ridges
 from dmtl._mixed.alone_by_laplace import average_own_models
 from dmtl._mixed.common_slopes import NO_COMMON_SLOPES
@@ -57,8 +58,8 @@ class OwnTask:
         if isinstance(self.rows, Summary) or self.rows.family != "bernoulli":
             return self.ridge.model
         _, root = self.ridge.compute_prior(self.design)
-        precision = np.eye(len(root)) + root.T @ expand_loss(self.rows, self.ridge.model).curvature @ root
-        model = moderate_confidence(self.rows, self.ridge.model, root @ np.linalg.solve(precision, root.T))
+        covariance = RowSpan(self.rows, len(root)).condition(root @ root.T, self.ridge.model)
+        model = moderate_confidence(self.rows, self.ridge.model, covariance)
         return mix_in_scaled_classifier(model, self.rows, self.design)[0]
 
     @cached_property

@@ -15,6 +15,7 @@ The mean has a prior too, whose variances are learnt in the same way. With many 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import NamedTuple
 
 import numpy as np
@@ -22,6 +23,7 @@ from numpy.typing import NDArray
 
 from dmtl._mixed import screen
 from dmtl._mixed.marginal import (
+    MANY_PARAMETERS,
     Batch,
     Mean,
     Whitened,
@@ -35,12 +37,11 @@ from dmtl._mixed.variances import Variances
 from dmtl.core._activity import name_steps
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["WIDTHS", "Estimate", "Scales", "estimate_population"]
+__all__ = ["MANY_PARAMETERS", "WIDTHS", "Estimate", "Scales", "estimate_population"]
 
 WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
 """Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
 MAX_ITERATIONS = 20
-MANY_PARAMETERS = 100
 FEW_ITERATIONS = 8
 """The most iterations with many parameters, where an iteration is expensive and the later ones only refine variances
 that hardly matter.
@@ -400,8 +401,7 @@ class _Fit:
         mean = estimate.mean
         expected_squares = np.maximum(moments.influence_means, 1e-12)
         dof = np.maximum(expected_squares**2 / np.maximum(moments.influence_squares, 1e-24), 1.0)
-        eigenvalues, eigenvectors = np.linalg.eigh(mean.covariance)
-        influence = mean.scores @ (eigenvectors * np.sqrt(np.maximum(eigenvalues, 0.0)))
+        influence = mean.scores @ _compute_root(mean.covariance)
         score_variances = moments.score_variances
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
         z_scores /= np.sqrt(self.tolerances)
@@ -421,6 +421,15 @@ class _Fit:
         # A weight falls at once and rises by half the way, which keeps the iteration from oscillating.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)
         return change
+
+
+def _compute_root(covariance: Mat) -> Mat:
+    """Return a matrix R with RR' = ``covariance``. Cholesky's is the fastest, but rounding can rule it out."""
+    if len(covariance) > MANY_PARAMETERS:
+        with suppress(np.linalg.LinAlgError):
+            return np.linalg.cholesky(covariance)
+    eigenvalues, eigenvectors = np.linalg.eigh(covariance)
+    return np.asarray(eigenvectors * np.sqrt(np.maximum(eigenvalues, 0.0)))
 
 
 def _assign_terms(design: Design) -> tuple[NDArray[np.int64], NDArray[np.int64]]:

@@ -15,6 +15,7 @@ from typing import cast
 
 import numpy as np
 
+from dmtl._mixed._span import RowSpan
 from dmtl._mixed.alone import Alone, stack_alone_models
 from dmtl._mixed.common_slopes import compute_common_slope_moves
 from dmtl._mixed.evidence import measure_support, weigh_candidates
@@ -109,6 +110,8 @@ def _fit_batch(
 
     def compute_posterior_covariances(covariances: Block, models: Mat, noises: Vec) -> Block:
         """Return the posterior covariances that go with these prior ones."""
+        if not design.has_noise:
+            return RowSpan(own_rows, design.parameters).condition(covariances[0], models[0])[None]
         systems = np.eye(design.parameters) + covariances @ compute_curvatures(models, noises)
         return np.linalg.solve(systems, covariances)
 

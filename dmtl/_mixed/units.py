@@ -117,7 +117,10 @@ def _find_unusual_log_ratios(variances: Mat, row_counts: Vec) -> Mat:
     """
     log_ratios = np.zeros_like(variances)
     min_tasks = max(screen.MIN_TASKS, MIN_VARYING_SHARE * len(variances))
-    for column in np.flatnonzero((variances > 0).sum(axis=0) >= min_tasks):
+    # Nothing is unusual in a column whose whole range is within the chance of the largest task.
+    chance_factor = np.exp(2 * screen.CLEAR_Z_SCORE * np.sqrt(0.5 / max(row_counts.max() - 1, 1.0)))
+    has_range = variances.max(axis=0) / chance_factor > variances.min(axis=0, where=variances > 0, initial=np.inf)
+    for column in np.flatnonzero(has_range & ((variances > 0).sum(axis=0) >= min_tasks)):
         is_varying = variances[:, column] > 0
         log_deviations = np.log(variances[is_varying, column]) / 2
         centred_logs = log_deviations - np.median(log_deviations)

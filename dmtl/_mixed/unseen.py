@@ -23,7 +23,7 @@ import numpy as np
 
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.limits import measure_reliability
-from dmtl._mixed.marginal import whiten_rows
+from dmtl._mixed.marginal import MANY_PARAMETERS, whiten_rows
 from dmtl._mixed.population import Estimate
 from dmtl._mixed.screen import CLEAR_Z_SCORE, TINY, Columns, compute_upper_quartile
 from dmtl._mixed.summary import ROUNDING, Design, Tasks
@@ -76,9 +76,14 @@ def find_unseen_space(x: Block, alone: Alone, design: Design) -> UnseenSpace:
     deviations = np.sqrt(alone.variances[:, design.is_slope][:, :: design.scores])[:, :, None]
     centred_x = x[:, :, : alone.centre.shape[1]] - x[:, :, -1:] * alone.centre[:, None]
     scaled_x = centred_x * alone.varies[:, None] * deviations.mT
-    information, directions = np.linalg.eigh(scaled_x.mT @ scaled_x)
-    directions = directions * (information <= ROUNDING * information[:, -1:])[:, None, :]
-    projections = (deviations * directions) @ (directions / deviations).mT
+    if x.shape[2] > max(2 * x.shape[1], MANY_PARAMETERS):  # The span of few rows is cheaper than its complement.
+        directions, lengths, _ = np.linalg.svd(scaled_x.mT, full_matrices=False)
+        directions = directions * (lengths**2 > ROUNDING * lengths[:, :1] ** 2)[:, None, :]
+        projections = np.eye(directions.shape[1]) - (deviations * directions) @ (directions / deviations).mT
+    else:
+        information, directions = np.linalg.eigh(scaled_x.mT @ scaled_x)
+        directions = directions * (information <= ROUNDING * information[:, -1:])[:, None, :]
+        projections = (deviations * directions) @ (directions / deviations).mT
     if design.has_intercept:
         projections = np.concatenate((projections, -alone.centre[:, None, :] @ projections), axis=1)
     return UnseenSpace(projections)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from dmtl._mixed import _span, camps, fit, marginal
+from dmtl._mixed import _span, camps, fit, marginal, unseen
 from dmtl._mixed.summary import Design, factorise, summarise_least_squares
 from dmtl.attacks._summaries import SummarySearch
 from tests.support.mixed import build, draw_rows, inference_of, run
@@ -23,14 +23,17 @@ def draw_uneven_tasks(loss, features, rows):
 def take_no_shortcuts(monkeypatch):
     monkeypatch.setattr(marginal, "MANY_ROWS", np.inf)
     monkeypatch.setattr(fit, "MANY_ROWS", np.inf)
-    monkeypatch.setattr(_span, "MANY_PARAMETERS", np.inf)
+    for module in (_span, camps, marginal, unseen):
+        monkeypatch.setattr(module, "MANY_PARAMETERS", np.inf)
 
 
 def list_pseudo_rows(tasks, design):
     return [factorise(summarise_least_squares(task._get_observations()), design) for task in tasks]
 
 
-@pytest.mark.parametrize(("loss", "features", "rows"), [("least-squares", 55, 70), ("softmax", 51, 30)])
+@pytest.mark.parametrize(
+    ("loss", "features", "rows"), [("least-squares", 55, 70), ("softmax", 51, 30), ("logistic", 105, 14)]
+)
 def test_models_and_effects_are_those_of_the_plain_computation(loss, features, rows, monkeypatch):
     tasks = draw_uneven_tasks(loss, features, rows)
     fast = run(tasks, "complete")
@@ -39,6 +42,25 @@ def test_models_and_effects_are_those_of_the_plain_computation(loss, features, r
     np.testing.assert_allclose(fast.models, plain.models, atol=1e-6)
     for name in ("effects", "own_covariance", "task_models", "task_errors", "task_weights", "flags"):
         np.testing.assert_allclose(*(getattr(inference_of(result), name) for result in (fast, plain)), atol=1e-5)
+
+
+def test_few_rows_are_inverted_in_their_own_space_unless_that_loses_the_digits():
+    x = np.random.default_rng(0).normal(size=(10, 120))
+    variances = np.geomspace(0.01, 1000, 120)
+    expected_covariance = np.linalg.inv(x.T @ x + np.diag(1 / variances))
+    np.testing.assert_allclose(marginal.invert_in_row_space(x, variances), expected_covariance, atol=1e-7)
+    assert marginal.invert_in_row_space(1e6 * x, variances) is None
+
+
+def test_camps_of_few_rows_have_the_means_of_the_plain_computation(monkeypatch):
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(6, 10, 120))
+    rows = camps._Rows(x, x[..., 0], None, None, None, np.square(x).sum(axis=1), [(slice(None), slice(None))])
+    arguments = rows, np.arange(6) < np.array([[2], [5]]), rng.uniform(1, 3, (2, 6, 10))
+    fast = camps._fit_means(*arguments)
+    take_no_shortcuts(monkeypatch)
+    for fast_part, plain_part in zip(fast, camps._fit_means(*arguments), strict=True):
+        np.testing.assert_allclose(fast_part, plain_part, atol=1e-10)
 
 
 def test_each_step_of_the_search_for_camps_is_that_of_the_plain_computation(monkeypatch):
