@@ -12,7 +12,9 @@ from contextlib import suppress
 import numpy as np
 
 from dmtl._linear.numerics import normalise_log_weights
+from dmtl._linear.ridge_prior import compute_log_prior as compute_ratio_prior
 from dmtl._mixed.alone import Alone, find_own_scales
+from dmtl._mixed.fit import LATENT_VARIANCE
 from dmtl._mixed.own_model import fit_alone_by_laplace
 from dmtl._mixed.pooled import fit_ridge
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
@@ -50,6 +52,7 @@ def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design
     design = design._replace(groups=(), random=None)
     centred_x = (rows.x[:, : len(common_ridge.centre)] - common_ridge.centre) * common_ridge.varies
     scales = find_own_scales(np.average(centred_x**2, axis=0, weights=rows.weights)[None])[0]
+    is_wide = rows.family != "poisson" and len(rows.y) < len(scales)
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
         ridges = [common_ridge]
         if scales[common_ridge.varies].max() > MIN_SCALE_RATIO * scales[common_ridge.varies].min():
@@ -57,12 +60,24 @@ def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design
         models = list(ridges)
         for is_selected in _select_columns(rows, centred_x / scales, design):
             log_prior = np.array(compute_log_prior(int(is_selected.sum()), len(is_selected)))
-            models.append(_fit_columns(rows, common_ridge, scales, is_selected, design)._replace(log_gain=log_prior))
+            model = _fit_columns(rows, common_ridge, scales, is_selected, design)
+            if is_wide:
+                # One of so many columns often separates the classes by chance, and the rows then choose a huge prior
+                # variance. That choice pays with its density under the prior of l2=auto, beside the ridge's.
+                variances = np.array([model.variances, common_ridge.variances])[:, design.is_slope][:, :: design.scores]
+                ratios = variances @ np.square(centred_x).mean(axis=0) / LATENT_VARIANCE
+                log_prior += min(np.subtract(*compute_ratio_prior(ratios)), 0.0)
+            models.append(model._replace(log_gain=log_prior))
         if len(models) == 1:
             return common_ridge
         log_evidence = np.concatenate([fit_alone_by_laplace(rows, model, design).log_evidence for model in models])
         shares, total_evidence = normalise_log_weights(log_evidence[None])
         mean_model = shares[0] @ np.array([model.model for model in models])
+        if is_wide and len(models) > len(ridges):
+            # A share s of the averaged probabilities gives log odds of at most 2 artanh(s), however steep the model is.
+            scores = centred_x @ models[-1].model[design.is_slope].reshape(-1, design.scores)
+            excess = shares[0, -1] - 2 * np.arctanh(shares[0, -1]) / np.linalg.norm(scores, axis=1).mean()
+            mean_model += np.fmax(excess, 0.0) * (common_ridge.compute_prior(design)[0] - models[-1].model)
         likelier_index = int(log_evidence[: len(ridges)].argmax())
         log_gain = total_evidence[0] - np.log(len(models)) - log_evidence[likelier_index]
         if np.isfinite(mean_model).all():

@@ -83,10 +83,15 @@ def normalise_vectors(vectors: Mat) -> Mat:
 
 
 def propose_local_ridges(rows: Rows) -> list[Family]:
-    """Return two ridge priors, on the features' agreed scale and on the local scale, which no peer can distort."""
+    """Return two ridge priors, on the features' agreed scale and on the local scale, which no peer can distort.
+
+    A few rows do not show the scale of a column that is rarely active. If it is tiny in them, it would get a huge
+    slope, so its scale is at least the median of the dense columns.
+    """
     columns = np.flatnonzero(rows.power)
+    min_powers = ~rows.is_dense * (np.median(rows.power[rows.is_dense]) if rows.is_dense.any() else 0.0)
     agreed_support = _make_support(rows, np.arange(len(rows.power)), rows.damping, 0.45)
-    local_support = _make_support(rows, columns, 1 / rows.power[columns], 0.05)
+    local_support = _make_support(rows, columns, 1 / np.maximum(rows.power, min_powers)[columns], 0.05)
     return [make_plain_family(rows, agreed_support), make_plain_family(rows, local_support)]
 
 
