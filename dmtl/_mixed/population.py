@@ -154,6 +154,8 @@ class _Moments(NamedTuple):
     """(n,) The expectation tr(A) of the squared influence, for A = (I - wH)H."""
     influence_squares: Vec = np.zeros(0)
     """(n,) tr(A^2), which is half the variance of the squared influence."""
+    agreements: Vec = np.zeros(0)
+    """(n,) The z-score of the task's targets along the predictions of the other tasks' mean slopes, or 0."""
 
 
 def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
@@ -309,7 +311,21 @@ class _Fit:
         return moments._replace(
             influence_means=np.trace(spreads, axis1=1, axis2=2),
             influence_squares=np.einsum("nrs,nrs->n", spreads, spreads),
+            agreements=self._measure_agreements(estimate, batch, weights * hat_blocks),
         )
+
+    def _measure_agreements(self, estimate: Estimate, batch: Batch, weighted_hat_blocks: Block) -> Vec:
+        """Return the ``agreements`` of a batch. With few parameters they are 0, since the other rules suffice."""
+        x = estimate.rows.x[batch]
+        if self.design.parameters <= max(np.median(self.tasks.ranks), MANY_PARAMETERS):
+            return np.zeros(len(x))
+        mean = estimate.mean
+        systems = (1 + 1e-9) * np.eye(x.shape[1]) - weighted_hat_blocks
+        residuals = np.linalg.solve(systems, mean.residuals[batch][..., None])[..., 0]
+        other_means = mean.value - self.weights[batch[0], None] * np.vecdot(x.mT, residuals[:, None]) @ mean.covariance
+        predictions = np.vecdot(x, (other_means * self.design.is_slope)[:, None])
+        lengths = np.linalg.norm(predictions, axis=1) + screen.TINY
+        return np.asarray(np.vecdot(predictions, residuals + predictions) / lengths)
 
     def _update_variances(self, estimate: Estimate, moments: _Moments) -> float:
         """Update all variances by one step, and return the largest change in about its standard errors.
@@ -416,7 +432,7 @@ class _Fit:
             screen.weigh_coordinates(z_scores, noise_shares),
         )
         weights = screen.weigh_leverage(moments.leverages) * distance_weights * self.collusion
-        weights *= screen.weigh_noise(self.noises, self.tasks)
+        weights *= screen.weigh_noise(self.noises, self.tasks) * screen.weigh_opposition(moments.agreements)
         change = float(np.abs(weights - self.weights).max())
         # A weight falls at once and rises by half the way, which keeps the iteration from oscillating.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)

@@ -29,6 +29,7 @@ __all__ = [
     "weigh_influence",
     "weigh_leverage",
     "weigh_noise",
+    "weigh_opposition",
 ]
 
 MIN_TASKS = 4
@@ -67,6 +68,8 @@ MIN_MISFIT = 2.5
 """A task fits below this multiple of the usual squared deviation, since real tasks differ more than the model says."""
 CLEAR_Z_SCORE = 4.0
 """The number of standard errors beyond which a difference is not attributed to chance."""
+OPPOSITION_MARGIN = 2.0
+"""A task that contradicts the others' mean keeps its weight down to this many standard errors below the median task."""
 REWEIGHTINGS = 3
 """The number of steps of a robust estimate of centre and scale."""
 
@@ -169,6 +172,17 @@ def weigh_noise(noises: Vec, tasks: Tasks) -> Vec:
     own_noises = tasks.residuals / np.maximum(tasks.rows - tasks.ranks, 1)
     caps = np.minimum(NOISE_GAP * np.maximum(noise_below_gap, own_noises), NOISE_CAP * quartile)
     weights: Vec = (caps / np.maximum(noises, caps)) ** 2
+    return weights
+
+
+def weigh_opposition(agreements: Vec) -> Vec:
+    """Return weights (n,) that fall for tasks whose ``agreements``, or z-scores along the others' mean, are negative.
+
+    In few rows of many columns, an honest task's influence is nearly all noise. A forgery that spends the same length
+    on the one direction of the mean cancels several tasks, and stands out neither by its size nor in a coordinate.
+    """
+    limit = min(float(np.median(agreements)) - OPPOSITION_MARGIN, 0.0)
+    weights: Vec = np.exp(-(np.maximum(limit - agreements, 0.0) ** 2))
     return weights
 
 
