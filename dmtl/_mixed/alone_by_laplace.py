@@ -15,6 +15,7 @@ from dmtl._linear.numerics import normalise_log_weights
 from dmtl._linear.ridge_prior import compute_log_prior as compute_ratio_prior
 from dmtl._mixed.alone import Alone, find_own_scales
 from dmtl._mixed.fit import LATENT_VARIANCE
+from dmtl._mixed.marginal import MANY_PARAMETERS
 from dmtl._mixed.own_model import fit_alone_by_laplace
 from dmtl._mixed.pooled import fit_ridge
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
@@ -52,7 +53,7 @@ def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design
     design = design._replace(groups=(), random=None)
     centred_x = (rows.x[:, : len(common_ridge.centre)] - common_ridge.centre) * common_ridge.varies
     scales = find_own_scales(np.average(centred_x**2, axis=0, weights=rows.weights)[None])[0]
-    is_wide = rows.family != "poisson" and len(rows.y) < len(scales)
+    is_wide = rows.family != "poisson" and len(scales) > max(len(rows.y), MANY_PARAMETERS)
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
         ridges = [common_ridge]
         if scales[common_ridge.varies].max() > MIN_SCALE_RATIO * scales[common_ridge.varies].min():

@@ -15,6 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.special import expit
 
+from dmtl._mixed.marginal import MANY_PARAMETERS
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._empirical_bayes.rows import Rows
 from dmtl.core.types import Block, Mat, Vec
@@ -85,11 +86,12 @@ def normalise_vectors(vectors: Mat) -> Mat:
 def propose_local_ridges(rows: Rows) -> list[Family]:
     """Return two ridge priors, on the features' agreed scale and on the local scale, which no peer can distort.
 
-    A few rows do not show the scale of a column that is rarely active. If it is tiny in them, it would get a huge
-    slope, so its scale is at least the median of the dense columns.
+    Among many columns, some rarely active one is tiny in all rows, and would get a huge slope. So there the scale of
+    such a column is at least the median of the dense ones.
     """
     columns = np.flatnonzero(rows.power)
-    min_powers = ~rows.is_dense * (np.median(rows.power[rows.is_dense]) if rows.is_dense.any() else 0.0)
+    has_floor = len(rows.power) > MANY_PARAMETERS and rows.is_dense.any()
+    min_powers = ~rows.is_dense * np.median(rows.power[rows.is_dense]) if has_floor else 0.0
     agreed_support = _make_support(rows, np.arange(len(rows.power)), rows.damping, 0.45)
     local_support = _make_support(rows, columns, 1 / np.maximum(rows.power, min_powers)[columns], 0.05)
     return [make_plain_family(rows, agreed_support), make_plain_family(rows, local_support)]
