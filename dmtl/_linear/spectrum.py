@@ -11,7 +11,7 @@ import numpy as np
 from dmtl._linear.numerics import CANCELLATION_TOLERANCE
 from dmtl.core.arrays import Mat, Vec, split_rows
 
-__all__ = ["CentredRows", "Spectrum", "centre_kernel", "centre_moments"]
+__all__ = ["CentredRows", "SpanAxes", "Spectrum", "centre_kernel", "centre_moments"]
 
 
 class Spectrum(NamedTuple):
@@ -54,6 +54,33 @@ class Spectrum(NamedTuple):
     def to_slopes(self, coordinates: Mat) -> Mat:
         """Return the slopes (..., g, p) with these ``coordinates`` (..., g, r)."""
         return self.combine(coordinates @ self.vectors)
+
+
+class SpanAxes:
+    """An orthogonal matrix (p, p) whose last columns are a ``basis`` U (p, m), in time and memory that grow with p.
+
+    It is the reflection I - ZZ' times a rotation of the last m coordinates. Let E be the last m unit vectors, and
+    E'U = P S W'. The columns of UW + EP are orthogonal, with the squared lengths 2 (1 + S), and the reflection along
+    them exchanges UW and -EP.
+    """
+
+    def __init__(self, basis: Mat) -> None:
+        self._last = np.s_[..., -basis.shape[1] :]
+        left_vectors, cosines, right_vectors = np.linalg.svd(basis[-basis.shape[1] :])
+        self._rotation = -left_vectors @ right_vectors
+        self.reflector: Mat = basis @ right_vectors.T
+        self.reflector[-len(cosines) :] += left_vectors
+        self.reflector /= np.sqrt(1 + cosines)
+
+    def multiply(self, vectors: Mat, transposed: bool) -> Mat:
+        """Return the row ``vectors`` (n, p) times the matrix, or times its transpose."""
+        vectors = vectors.copy()
+        if transposed:
+            vectors[self._last] = vectors[self._last] @ self._rotation.T
+        vectors -= vectors @ self.reflector @ self.reflector.T
+        if not transposed:
+            vectors[self._last] = vectors[self._last] @ self._rotation
+        return vectors
 
 
 class CentredRows:

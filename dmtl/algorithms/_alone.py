@@ -35,7 +35,7 @@ RIDGE_CHOICE_GAIN = 0.7
 
 MAX_MIXED_PARAMETERS = 400
 """Tasks with more free parameters get ``empirical-bayes`` instead of the mixed model."""
-MAX_FEATURES = 4000
+MAX_FEATURES = 4200
 """The limit of ``empirical-bayes``, which decomposes a matrix of all pairs of features, or of all pairs of rows."""
 
 

@@ -134,7 +134,7 @@ class EmpiricalBayes(Algorithm[State]):
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
     the local model keeps at least a fifth of the weight.
 
-    For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
+    For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,200 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
     whatever ranks send. It does not estimate the effect of a column that is constant within each task; 'mixed-model'
     does. With fewer rows than features, a rank's time and memory grow in proportion to the features.
@@ -146,13 +146,13 @@ class EmpiricalBayes(Algorithm[State]):
     rank's own vote, or by 60 where its targets are all equal and it abstains on the noise.
 
     With sealed=true, the choice of 'auto', a rank needs no honest majority, and tasks may be wide or sparse: up to
-    500,000 parameters, and 4,000 rows or features, whichever are fewer. Each rank seals a record before round 0: a
+    500,000 parameters, and 4,200 rows or features, whichever are fewer. Each rank seals a record before round 0: a
     ridge model and its z-scores. Ranks relay records, keep those of 40 others, and renew their own twice.
     Groups of records propose common means, directions and features. A rank averages these priors, a ridge and a few
     features of its own by the evidence of its rows. Unsealed information, such as the result of the primal-dual method,
     which then runs only up to 128 features, can cost a rank part of the gain of the sealed records.
 
-    Classifiers with over 400 parameters and under 4,000 features run 'laplacian:strength=auto' behind a median instead
+    Classifiers with over 400 parameters and under 4,200 features run 'laplacian:strength=auto' behind a median instead
     of the primal-dual method. Its model counts as far as the mean of the sealed records explains the rank's rows, and
     only within a limited distance. That part needs an honest majority of neighbours; trust_majority=false omits it.
 

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from dmtl._linear.spectrum import SpanAxes
 from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, exp
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
 from dmtl.core._batched.values import each
@@ -166,22 +167,12 @@ def find_reflector(task: Likelihood) -> Mat | None:
 
 
 def _build_reflector(rows: Observations, has_intercept: bool, width: int) -> Mat:
-    """Return a reflector (q, ``width``) that leaves the intercept as it is.
-
-    Let U be an orthonormal basis of the span, E that of the last slopes, and E'U = P S W'. The columns of UW + EP are
-    orthogonal, with the squared lengths 2 (1 + S), and the reflection along them exchanges UW and -EP.
-    """
+    """Return a reflector (q, ``width``) that leaves the intercept as it is."""
     x: Any = rows.x
     slope_count = x.shape[1] - has_intercept
     spanning_vectors = np.zeros((slope_count, width))
     spanning_vectors[:, : len(rows.y)] = (x.toarray() if is_sparse(x) else x).T[:slope_count]
-    basis = np.linalg.qr(spanning_vectors).Q
-    left_vectors, cosines, right_vectors = np.linalg.svd(basis[-width:])
-    reflector = np.zeros((x.shape[1], width))
-    reflector[:slope_count] = basis @ right_vectors.T
-    reflector[slope_count - width : slope_count] += left_vectors
-    reflector /= np.sqrt(1 + cosines)
-    return reflector
+    return np.pad(SpanAxes(np.linalg.qr(spanning_vectors).Q).reflector, ((0, int(has_intercept)), (0, 0)))
 
 
 def _expand_in_span(task: Likelihood, w: Vec, reflector: Mat, scales: Vec | float) -> tuple[Vec, Mat, Mat, Mat]:

@@ -14,16 +14,17 @@ from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.situation import RunFacts
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import is_gap_criterion
 
 __all__ = ["MAX_FEATURES", "PERSONALISABLE_LOSSES", "can_personalise", "decide_personalising", "list_method_obstacles"]
 
 _NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
 PERSONALISABLE_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
-MAX_FEATURES = 4000
-_MAX_AUTO_FEATURES = 1000
-"""The limit without an explicit ``--personalise``. Beyond it, a matrix decomposition can outlast the rounds."""
+MAX_FEATURES = 4200
+"""This admits an embedding of 4,096 features and some further columns. With many rows, time grows with its cube."""
+_LAST_NARROW_FORMAT = 18
+"""Up to this format ``--screen auto`` personalised at most 1,000 features, which a stored study must keep."""
 
 
 def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> DecisionLog:
@@ -48,6 +49,9 @@ def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> D
         reason = "the last step, which is this method's only defence, replaces the models that it would certify."
         tentative_log = tentative_log.decide("stop", "", reason)
     if obstacle := _find_obstacle(tentative_log.config, method, facts):
+        if _count_features(config, facts) > MAX_FEATURES:
+            reason = f"personalising {obstacle}. Without it a task may do worse than alone; 'auto' takes wider tasks."
+            return log.decide("personalise", None, reason, Notice.LOG)
         return log.decide("personalise", None, f"personalising {obstacle}.")
     if caveat := _describe_limited_gain(config, method, facts):
         return tentative_log.decide("personalise", True, caveat, Notice.NOTE)
@@ -68,19 +72,21 @@ def _describe_limited_gain(config: Config, method: Method, facts: RunFacts) -> s
     )
 
 
+def _count_features(config: Config, facts: RunFacts) -> int:
+    """Return the number of features of linear tasks, and -1 for other tasks."""
+    if not (tasks := facts.tasks):
+        return facts.features if (config.task or {}).get("name") in PERSONALISABLE_LOSSES else -1
+    rows = (task._get_observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks)
+    first_rows = next(rows)
+    return first_rows.x.shape[1] if first_rows and all(rows) else -1
+
+
 def _find_obstacle(config: Config, method: Method, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
-    tasks = facts.tasks
-    feature_count = facts.features
-    is_linear = (config.task or {}).get("name") in PERSONALISABLE_LOSSES
-    if tasks:
-        rows = (task._get_observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks)
-        first_rows = next(rows)
-        is_linear = bool(first_rows) and all(rows)
-        feature_count = first_rows.x.shape[1] if first_rows else 0
-    max_features = MAX_FEATURES if config.personalise else _MAX_AUTO_FEATURES
+    feature_count = _count_features(config, facts)
+    max_features = MAX_FEATURES if config.personalise or get_true_format(config) > _LAST_NARROW_FORMAT else 1000
     obstacles = {
-        f"needs one of the losses {', '.join(PERSONALISABLE_LOSSES)}, and these tasks have another": not is_linear,
+        f"needs one of the losses {', '.join(PERSONALISABLE_LOSSES)}, and these tasks have another": feature_count < 0,
         **list_method_obstacles(method, config.algorithm["name"]),
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,

@@ -11,7 +11,7 @@ from scipy.special import logsumexp, softmax
 
 import dmtl
 from dmtl.algorithms._alone import fit_alone_with_cache, fit_baseline_models
-from dmtl.algorithms.wrappers._personalised.curvature import decompose_products
+from dmtl.algorithms.wrappers._personalised.curvature import decompose_products, decompose_rows
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
@@ -132,8 +132,8 @@ def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypat
         x = rng.normal(factors @ loadings) / 4
         y = rng.gumbel(2 * factors @ slopes).argmax(axis=1)
         tasks.append(Softmax().build(Dataset(x[:25], y[:25], x[:0], y[:0], x[25:], y[25:], classes=3)))
-    counted = Mock(wraps=decompose_products)
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.decompose_products", counted)
+    counted = Mock(wraps=decompose_rows)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.curvature.decompose_rows", counted)
     result = dmtl.simulate("complete", tasks, "diffusion", rounds=10, screen="auto", byzantine={5: "sign-flip"})
     assert compare_with_alone(tasks, result.models, range(5)) < 0.9
     assert counted.call_count == 5

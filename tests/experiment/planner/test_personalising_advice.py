@@ -32,7 +32,7 @@ def test_personalising_is_advised_exactly_where_the_planner_allows_it(method):
     [
         ({}, True),
         ({"personalise": True}, False),
-        ({"features": "rbf:4100"}, False),
+        ({"features": "rbf:4300"}, False),
         ({"algorithm": "trace-norm", "stop": "gap=1e-3"}, False),
     ],
 )

@@ -4,7 +4,7 @@ The Hessian is taken as the Kronecker product of a factor for the features and o
 method needs the features' factor at about ten models. In classification with many features, so many decompositions
 would cost several times the rest of a run. In that case the axes of the rows are kept, and only the curvature along
 each axis is renewed. The gradient stays exact, so this changes the evidence of a prior, but not the mode that the steps
-approach.
+approach. With far fewer rows than features, the axes outside their span have the curvature 0 and are never formed.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.core.types import Mat, Vec
+from dmtl._linear.spectrum import SpanAxes
+from dmtl.core.types import Block, Mat, Vec
+from dmtl.data.sparse import to_dense
 
-__all__ = ["Curvature", "RotatedRows", "decompose_products"]
+__all__ = ["Curvature", "RotatedRows", "centre_rows", "decompose_products", "decompose_rows", "rotate"]
 
 
 class Curvature(NamedTuple):
@@ -23,7 +25,7 @@ class Curvature(NamedTuple):
 
     values: Vec
     """(p,) The sums of squares along the axes."""
-    axes: Mat
+    axes: Mat | SpanAxes
     """(p, p) The axes, as orthonormal columns."""
     mean_row: Vec
     """(p,) The weighted mean row, which is not standardised. It is zero without an intercept."""
@@ -33,7 +35,7 @@ class Curvature(NamedTuple):
     """Whether the axes are eigenvectors. Otherwise the curvature in other directions may be larger than it seems."""
 
 
-def decompose_products(products: Mat, scales: Vec) -> tuple[Vec, Mat]:
+def decompose_products(products: Mat, scales: Vec) -> tuple[Vec, Mat | SpanAxes]:
     """Return the ascending eigenvalues (p,) and the eigenvectors of the features' ``products`` (p, p).
 
     Each feature is first divided by its entry in ``scales`` (p,). A constant feature is an axis by itself, and stays
@@ -49,23 +51,43 @@ def decompose_products(products: Mat, scales: Vec) -> tuple[Vec, Mat]:
     return np.maximum(eigenvalues, 0), axes
 
 
+def centre_rows(x: Mat, weights: Vec, has_intercept: bool) -> tuple[Mat, Vec]:
+    """Return the centred features (m, p) of the rows ``x``, exactly 0 where they are constant, and their mean row."""
+    x = x[:, : x.shape[1] - has_intercept]
+    mean_row = has_intercept * weights @ x / weights.sum()
+    return (x - mean_row) * (x != has_intercept * x[0]).any(axis=0), mean_row
+
+
+def decompose_rows(centred_x: Mat, weights: Vec, scales: Vec) -> tuple[Vec, Mat | SpanAxes]:
+    """Return the result of ``decompose_products`` for the weighted products of fewer rows (m, p) than features."""
+    basis, lengths, _ = np.linalg.svd((centred_x / scales).T * np.sqrt(weights), full_matrices=False)
+    return np.append(np.zeros(len(scales) - len(lengths)), lengths[::-1] ** 2), SpanAxes(basis[:, ::-1])
+
+
+def rotate(axes: Mat | SpanAxes, blocks: Block, back: bool = False) -> Block:
+    """Return ``axes.T @ blocks`` (..., p, c), or with ``back`` ``axes @ blocks``. One product serves all blocks."""
+    rows = blocks.mT.reshape(-1, blocks.shape[-2])
+    rows = axes.multiply(rows, back) if isinstance(axes, SpanAxes) else rows @ (axes.T if back else axes)
+    return rows.reshape(blocks.mT.shape).mT
+
+
 class RotatedRows:
     """The rows ``x`` (m, q) in the basis of fixed ``axes`` (p, p). With an intercept, the last column is 1."""
 
-    def __init__(self, x: Mat, mean_row: Vec, scales: Vec, axes: Mat) -> None:
+    def __init__(self, x: Mat, mean_row: Vec, scales: Vec, axes: Mat | SpanAxes) -> None:
         self._x = x
         self._mean_row = mean_row
         self._scales = scales
         self._axes = axes
-        projection = axes / scales[:, None]
-        self._squares = np.square(x[:, : len(axes)] @ projection - mean_row @ projection)
+        standardised_x = (to_dense(x, "personalising")[:, : len(scales)] - mean_row) / scales
+        self._squares = np.square(rotate(axes, standardised_x.T).T)
 
     def compute_curvature(self, weights: Vec) -> Curvature:
         """Return the curvature along the axes, if the rows have these ``weights`` (m,)."""
         values = weights @ self._squares
-        if self._x.shape[1] == len(self._axes):
+        if self._x.shape[1] == len(self._scales):
             return Curvature(values, self._axes, self._mean_row, 0.0, is_exact=False)
         total = float(weights.sum())
         mean_row = (self._x.T @ weights)[:-1] / total
-        shift = (mean_row - self._mean_row) / self._scales @ self._axes
+        shift = rotate(self._axes, ((mean_row - self._mean_row) / self._scales)[:, None])[:, 0]
         return Curvature(np.maximum(values - total * shift**2, 0), self._axes, mean_row, total, is_exact=False)

@@ -11,9 +11,11 @@ import numpy as np
 from dmtl._linear.spectrum import centre_moments
 from dmtl._mixed.alone import find_own_scales
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS
-from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, decompose_products
+from dmtl.algorithms.wrappers._personalised import curvature
+from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, decompose_products, rotate
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec
+from dmtl.data.sparse import to_dense
 
 __all__ = ["Geometry"]
 
@@ -32,19 +34,30 @@ class Geometry:
     """
 
     def __init__(self, task: Likelihood, prior_scales: Vec | float = 1.0) -> None:
-        _, moments, scores = task.expansion(np.zeros(task.dim))
         self.has_intercept = bool(task.intercepts)
-        products, self.mean_row = centre_moments(moments, self.has_intercept)
-        total_weight = moments[-1, -1] if self.has_intercept else task.training_rows * task._compute_mean_weight()
-        covariance = products / total_weight
-        features = len(covariance)
+        rows = task._get_observations(keeps_sparse=True)
+        has_few_rows = rows and rows.x.shape[1] - self.has_intercept > max(2 * len(rows.y), MAX_MIXED_PARAMETERS)
+        self._few_rows = to_dense(rows.x, "personalising") if rows and has_few_rows else None
+        total_weight = task.training_rows * task._compute_mean_weight()
+        if self._few_rows is None:
+            _, moments, scores = task.expansion(np.zeros(task.dim))
+            products, self.mean_row = centre_moments(moments, self.has_intercept)
+            total_weight = moments[-1, -1] if self.has_intercept else total_weight
+            variances = products.diagonal() / total_weight
+            self.scales: Vec = find_own_scales(variances[None])[0] / prior_scales if len(products) else np.ones(0)
+            eigenvalues, axes = decompose_products(products / total_weight, self.scales)
+        else:
+            _, weights, scores = task._expand_by_rows(np.zeros(task.dim))
+            centred_x, self.mean_row = curvature.centre_rows(self._few_rows, weights, self.has_intercept)
+            total_weight = weights.sum() if self.has_intercept else total_weight
+            self.scales = find_own_scales(weights[None] @ centred_x**2 / total_weight)[0] / prior_scales
+            eigenvalues, axes = curvature.decompose_rows(centred_x, weights / total_weight, self.scales)
+        features = len(self.scales)
         self.shape = features, len(scores)
-        self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] / prior_scales if features else np.ones(0)
-        eigenvalues, axes = decompose_products(covariance, self.scales)
         variances = eigenvalues[:, None]
         self.total_variance = float(variances.sum()) or float(max(features, 1))
         mean_variance = self.total_variance / max(features, 1)
-        self._to_axes = axes.T * self.scales
+        self._axes = axes
         self._checked = variances / (variances + _HALF_CHECKED_VARIANCE * mean_variance)
         # New rows also vary in the directions that few training rows have missed.
         unspanned_share = features / (features + task.training_rows)
@@ -57,10 +70,9 @@ class Geometry:
             level = total_weight * self.has_intercept
             self._constant_curvature = Curvature(total_weight * eigenvalues, axes, self.mean_row, level)
         self._rotated: RotatedRows | None = None
-        if MAX_MIXED_PARAMETERS < features <= _MAX_ROTATED_ENTRIES / task.training_rows:
-            rows = task._get_observations(keeps_sparse=True)
-            if rows is not None and rows.family in ("bernoulli", "categorical"):
-                self._rotated = RotatedRows(rows.x, self.mean_row, self.scales, axes)
+        has_classes = rows is not None and rows.family in ("bernoulli", "categorical")
+        if rows and has_classes and MAX_MIXED_PARAMETERS < features <= _MAX_ROTATED_ENTRIES / task.training_rows:
+            self._rotated = RotatedRows(rows.x, self.mean_row, self.scales, axes)
 
     def expand(self, model: Vec) -> tuple[Vec, Curvature, Mat]:
         """Return the gradient (d,) of the misfit at ``model``, and the two Kronecker factors of its Hessian.
@@ -70,9 +82,14 @@ class Geometry:
         if self._rotated:
             gradient, weights, scores = self._task._expand_by_rows(model)
             return gradient, self._rotated.compute_curvature(weights), scores
-        gradient, moments, scores = self._task.expansion(model)
+        expand = self._task.expansion if self._few_rows is None else self._task._expand_by_rows
+        gradient, moments, scores = expand(model)
         if self._constant_curvature:
             return gradient, self._constant_curvature, scores
+        if self._few_rows is not None:  # The moments are then the weights of the rows.
+            centred_x, mean_row = curvature.centre_rows(self._few_rows, moments, self.has_intercept)
+            values, axes = curvature.decompose_rows(centred_x, moments, self.scales)
+            return gradient, Curvature(values, axes, mean_row, moments.sum() * self.has_intercept), scores
         products, mean_row = centre_moments(moments, self.has_intercept)
         level = moments[-1, -1] * self.has_intercept
         return gradient, Curvature(*decompose_products(products, self.scales), mean_row, level), scores
@@ -109,7 +126,7 @@ class Geometry:
 
     def whiten(self, slopes: Block) -> Mat:
         """Map ``slopes`` (..., p, c) to vectors (..., p c) whose inner products are the covariances of their scores."""
-        whitened_slopes: Block = self._new_deviations * (self._to_axes @ slopes)
+        whitened_slopes: Block = self._new_deviations * rotate(self._axes, slopes * self.scales[:, None])
         return whitened_slopes.reshape(*slopes.shape[:-2], -1)
 
     def compute_cosines(self, slopes: Block) -> Mat:
@@ -136,7 +153,7 @@ class Geometry:
         which favours shorter slopes.
         """
         clipped_slopes, _ = self.clip_slopes(slopes, max_variance)
-        coordinates = self._to_axes @ clipped_slopes
+        coordinates = rotate(self._axes, clipped_slopes * self.scales[:, None])
         differences = (coordinates - np.median(coordinates, axis=0) / 2) * (1 - _CHECKED_DISCOUNT * self._checked)
         order = np.square(differences).sum(axis=(1, 2)).argsort(kind="stable")
         majority = len(slopes) // 2 + 1 if len(slopes) > 2 else 1

@@ -16,6 +16,7 @@ import numpy as np
 
 from dmtl._linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
 from dmtl._linear.posterior import compute_posteriors
+from dmtl.algorithms.wrappers._personalised.curvature import rotate
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
@@ -89,7 +90,7 @@ class Quadratic:
 
     def _rotate(self, slopes: Block) -> Mat:
         """Return the coordinates (..., p c) in the eigenbasis of standardised ``slopes`` (..., p, c)."""
-        coordinates: Block = _multiply_blocks(self._feature_axes.T, slopes) @ self._score_axes
+        coordinates: Block = rotate(self._feature_axes, slopes) @ self._score_axes
         return coordinates.reshape(*slopes.shape[:-2], -1)
 
     def _compute_offsets(self, slopes: Block) -> Mat:
@@ -105,7 +106,7 @@ class Quadratic:
     def _to_slopes(self, coordinates: Mat) -> Block:
         """Return the slopes (..., p, c) with these ``coordinates`` (..., p c)."""
         axis_slopes = self._geometry.get_slopes(coordinates) @ self._score_axes.T
-        return _multiply_blocks(self._feature_axes, axis_slopes) / self._geometry.scales[:, None]
+        return rotate(self._feature_axes, axis_slopes, back=True) / self._geometry.scales[:, None]
 
     def fit_residuals(self, models: Mat) -> Block:
         """Return the slopes (k, p, c) of moderate ridge regressions on the residuals of ``models`` (k, d)."""
@@ -217,9 +218,3 @@ class Quadratic:
             intercepts = -step - self._mean_row @ slopes
             changes = np.concatenate((changes, intercepts), axis=-1)
         return self._model + changes
-
-
-def _multiply_blocks(matrix: Mat, blocks: Block) -> Block:
-    """Return ``matrix @ blocks``, (..., p, c), as one product, which is much faster than one for each block."""
-    columns = blocks.mT
-    return (columns.reshape(-1, len(matrix)) @ matrix.T).reshape(columns.shape).mT
