@@ -315,9 +315,9 @@ class _Fit:
         )
 
     def _measure_agreements(self, estimate: Estimate, batch: Batch, weighted_hat_blocks: Block) -> Vec:
-        """Return the ``agreements`` of a batch. With few parameters they are 0, since the other rules suffice."""
+        """Return the ``agreements`` of a batch. They are 0 unless the tasks have few rows of many columns."""
         x = estimate.rows.x[batch]
-        if self.design.parameters <= max(np.median(self.tasks.ranks), MANY_PARAMETERS):
+        if self.design.features <= MANY_PARAMETERS or self.design.parameters <= np.median(self.tasks.ranks):
             return np.zeros(len(x))
         mean = estimate.mean
         systems = (1 + 1e-9) * np.eye(x.shape[1]) - weighted_hat_blocks
