@@ -24,6 +24,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_COMMON_STEPS",
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
+    "FIRST_FORMAT_WITH_EMBEDDINGS",
     "FIRST_FORMAT_WITH_EXACT_LOCAL",
     "FIRST_FORMAT_WITH_FAIR_STREAMS",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
@@ -204,6 +205,8 @@ FIRST_FORMAT_WITH_COMMON_STEPS = 19
 """Before this format, a study could give the plain average a shorter step than the screens beside it."""
 FIRST_FORMAT_WITH_CHOSEN_RHO = 19
 """Before this format, the default rho of a primal-dual method did not depend on the graph."""
+FIRST_FORMAT_WITH_EMBEDDINGS = 19
+"""Before this format, ``--screen auto`` personalised at most 1,000 features, and at most 4,000 columns could gossip."""
 LAST_FORMAT_WITH_GATE = 15
 """Up to this format, ``--screen auto`` never chose 'step-clipping'."""
 

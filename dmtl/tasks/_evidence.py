@@ -45,7 +45,7 @@ from dmtl.tasks.rows import Part, check_task_settings, to_double_precision
 __all__ = ["AUTO", "ClassTask", "check_ridge", "fit_ridge_by_evidence"]
 
 AUTO = "auto"
-MAX_SPECTRUM_SIZE = 4000
+MAX_SPECTRUM_SIZE = 4200
 """The maximum size of the shorter side (rows or columns) of a table whose spectrum is computed."""
 _CLASS_RATIOS = np.geomspace(1e-4, 1e4, 8 * 3 + 1)
 """The ratios of signal to noise for classes and counts. They are few, because each needs a fit."""

@@ -68,6 +68,7 @@ AFFECTED_RUNS = [
     ("weaken a large site", 17, SCREENED | {"screen": "step-clipping:tolerance=1.4"}),
     ("false trackers", 17, {"algorithm": "gradient-tracking", "screen": "step-clipping"}),
     ("its recent targets", 15, {"algorithm": "auto", "stream": 1}),
+    ("chance feature", 18, {"algorithm": "local:best=true", "data": "synthetic:rows=9,features=120,classes=2"}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
 
@@ -83,6 +84,13 @@ def test_a_correction_is_named_until_the_format_that_has_it(words, number, setti
     settings = {"data": "synthetic:rows=30,features=3", "rounds": 60} | settings
     assert words in describe(**settings, format=number)
     assert words not in describe(**settings, format=number + 1)
+
+
+@pytest.mark.parametrize("number", [18, 19])
+def test_a_classifier_of_4096_features_gossips_only_from_format_19_on(number):
+    settings = {"data": "synthetic:rows=6,features=4096,classes=2", "algorithm": "empirical-bayes:sealed=true"}
+    plan = dmtl.plan(dmtl.load(settings | {"ranks": 3, "format": number}))
+    assert (plan.algorithm.gossip is not None) == (number == 19)
 
 
 def test_no_correction_hides_another():

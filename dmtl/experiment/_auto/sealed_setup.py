@@ -29,7 +29,7 @@ from dmtl.experiment._defence.false_models import compute_false_shifts
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import GAP, parse_stop
-from dmtl.formats.table import FIRST_FORMAT_WITH_RENEWED_SCALES, FIRST_FORMAT_WITH_TRUST
+from dmtl.formats.table import FIRST_FORMAT_WITH_EMBEDDINGS, FIRST_FORMAT_WITH_RENEWED_SCALES, FIRST_FORMAT_WITH_TRUST
 
 if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model does not need.
     from dmtl.algorithms._empirical_bayes.judging import Judge
@@ -80,6 +80,8 @@ def add_sealed_rounds(plan: Plan, method: EmpiricalBayes) -> Plan:
     task = get_tasks(plan).get(get_datasets(plan).ranks[0])
     seals = (FormerSeals if get_true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
     may_gossip = get_true_format(plan.config) >= FIRST_FORMAT_WITH_RENEWED_SCALES
+    if get_true_format(plan.config) < FIRST_FORMAT_WITH_EMBEDDINGS:
+        may_gossip &= count_features(task) + bool(task.intercepts) <= 4000
     return copy_plan(
         plan,
         algorithm=Sealed.from_method(method, seals, task, bool(plan.config.shared_rows), may_gossip),

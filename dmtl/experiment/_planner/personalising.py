@@ -16,6 +16,7 @@ from dmtl.experiment._planner.decisions import DecisionLog
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import is_gap_criterion
+from dmtl.formats.table import FIRST_FORMAT_WITH_EMBEDDINGS
 
 __all__ = ["MAX_FEATURES", "PERSONALISABLE_LOSSES", "can_personalise", "decide_personalising", "list_method_obstacles"]
 
@@ -23,8 +24,6 @@ _NOTE = "--screen auto personalises each task's model at the end; --no-personali
 PERSONALISABLE_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 MAX_FEATURES = 4200
 """This admits an embedding of 4,096 features and some further columns. With many rows, time grows with its cube."""
-_LAST_NARROW_FORMAT = 18
-"""Up to this format ``--screen auto`` personalised at most 1,000 features, which a stored study must keep."""
 
 
 def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> DecisionLog:
@@ -84,7 +83,8 @@ def _count_features(config: Config, facts: RunFacts) -> int:
 def _find_obstacle(config: Config, method: Method, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
     feature_count = _count_features(config, facts)
-    max_features = MAX_FEATURES if config.personalise or get_true_format(config) > _LAST_NARROW_FORMAT else 1000
+    is_wide = config.personalise or get_true_format(config) >= FIRST_FORMAT_WITH_EMBEDDINGS
+    max_features = MAX_FEATURES if is_wide else 1000
     obstacles = {
         f"needs one of the losses {', '.join(PERSONALISABLE_LOSSES)}, and these tasks have another": feature_count < 0,
         **list_method_obstacles(method, config.algorithm["name"]),

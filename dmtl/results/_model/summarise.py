@@ -356,10 +356,10 @@ def _compute_between_variation(
     deviations = np.sqrt(np.maximum(np.diag(covariance), 0.0))
     correlation = tuple(
         tuple(
-            float(np.clip(covariance[row, column] / product, -1, 1)) if product > 0 else None
-            for column, product in enumerate(products)
+            min(max(value / product, -1.0), 1.0) if product > 0 else None
+            for value, product in zip(values, products, strict=True)
         )
-        for row, products in enumerate(np.outer(deviations, deviations))
+        for values, products in zip(covariance.tolist(), np.outer(deviations, deviations).tolist(), strict=True)
     )
     level_variance = float(compute_contrast_variances(centre.matrix, population.between).mean())
     residual_sd = None

@@ -30,6 +30,7 @@ from dmtl.experiment.wrappers import has_stream_filters
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_AWAITED_NEWS,
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
+    FIRST_FORMAT_WITH_EMBEDDINGS,
     FIRST_FORMAT_WITH_FILLED_PLACES,
     FIRST_FORMAT_WITH_FULL_FORWARDING,
     FIRST_FORMAT_WITH_INHERITED_RULES,
@@ -131,6 +132,14 @@ def _has_local_fits(plan: Plan) -> bool:
     method = plan.config.algorithm
     is_best_alone = _has_method(plan, "local") and method.get("best")
     return bool(is_best_alone or plan.config.personalise or _has_method(plan, "mixed-model") or method.get("screened"))
+
+
+def _has_wide_fits(plan: Plan) -> bool:
+    """Return whether the run has over 100 columns, and fits them alone or screens their summaries."""
+    if not (_has_local_fits(plan) or _has_method(plan, "empirical-bayes") or has_auto_strength(plan.method)):
+        return False
+    task = _get_own_task(plan)
+    return task.dim > 100 * max(task.intercepts, 1)
 
 
 def _is_hedged_bayes(plan: Plan) -> bool:
@@ -384,5 +393,10 @@ CORRECTIONS = (
         18,
         lambda plan: _has_method(plan, "resilient-mtl") and getattr(plan.method, "probation", 0),
         "After a short warm-up a rank could follow the models of unrelated tasks.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_EMBEDDINGS,
+        _has_wide_fits,
+        "With few rows of many columns, a chance feature could decide a model, and forgers could erase the gain.",
     ),
 )
