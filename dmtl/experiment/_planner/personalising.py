@@ -9,6 +9,7 @@ from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs
+from dmtl.data.sparse import MAX_DENSE_ENTRIES, is_sparse
 from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._defence.payload import find_payload
@@ -83,7 +84,9 @@ def _count_features(config: Config, facts: RunFacts) -> int:
 def _find_obstacle(config: Config, method: Method, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
     feature_count = _count_features(config, facts)
-    is_wide = config.personalise or get_true_format(config) >= FIRST_FORMAT_WITH_EMBEDDINGS
+    # With this step 'laplacian' learns its strength, which needs the rows as an array.
+    fits_array = not is_sparse(facts.data.pool.x) or facts.data.longest * (feature_count + 1) <= MAX_DENSE_ENTRIES
+    is_wide = config.personalise or (fits_array and get_true_format(config) >= FIRST_FORMAT_WITH_EMBEDDINGS)
     max_features = MAX_FEATURES if is_wide else 1000
     obstacles = {
         f"needs one of the losses {', '.join(PERSONALISABLE_LOSSES)}, and these tasks have another": feature_count < 0,

@@ -64,6 +64,15 @@ def test_screen_auto_personalises_embeddings(features):
     assert config.algorithm["strength"] == "auto"
 
 
+@pytest.mark.parametrize("max_entries", [1000, 10**6])
+def test_sparse_rows_that_fit_no_array_keep_their_former_plan(max_entries, monkeypatch, tmp_path):
+    monkeypatch.setattr("dmtl.experiment._planner.personalising.MAX_DENSE_ENTRIES", max_entries)
+    lines = (f"{row % 7 / 3} qid:{row % 4} {row + 1}:1 1100:{row % 3}" for row in range(40))
+    (tmp_path / "rows.svm").write_text("\n".join(lines))
+    settings = {"data": str(tmp_path / "rows.svm"), "topology": "complete", "algorithm": "laplacian", "screen": "auto"}
+    assert bool(dmtl.plan(dmtl.load(settings), ranks=4).config.personalise) == (max_entries > 1000)
+
+
 def test_the_settings_of_an_earlier_study_keep_their_plan():
     assert not plan_gossip(1024, format=18).config.personalise
 
