@@ -45,6 +45,7 @@ JOBS = {
     "digits, perceptron": "--data digits --loss mlp --lr 0.1 --rounds 100 --screen auto",
     "schools, `auto`": "--data exam --tasks 0-9 --algorithm auto",
     "schools, gossip": "--data exam --tasks 0-9 --algorithm laplacian:strength=auto --screen auto",
+    "500 features, gossip": "--data synthetic:features=500,rows=300 --algorithm laplacian:strength=auto --screen auto",
 }
 
 

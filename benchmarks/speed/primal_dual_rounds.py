@@ -5,7 +5,7 @@
 
 A run is finished when its models are within 0.1 % of the minimiser, or after 3,000 rounds. The best value is searched
 among the chosen one times powers of 2. For 'network-lasso', a run of full length stands in for the minimiser, so
-choose data on which it converges. Each run goes to standard error. benchmarks/speed.md describes the table.
+choose data on which it converges. Each run goes to standard error. further-data.md describes the table.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from dmtl.algorithms._median_pull.method import MedianPull
-from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE
+from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, advise_lone_loop
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -742,7 +742,7 @@ def _report_following(peer: Peer) -> None:
     summary, warning = describe_following([peer._loop.following.get], peer.rank)
     is_alone = summary and peer._loop.following["followed"] < NEGLIGIBLE_SHARE
     if is_alone and isinstance(method := getattr(peer._method, "algorithm", None), MedianPull):
-        advice = method._advise_lone_loop(peer._loop.following.get("obstacle"))
+        advice = advise_lone_loop(peer._loop.following.get("obstacle"), method.related)
         summary += advice and f".{advice}"
     if summary:
         sys.stderr.write(f"dmtl: {summary}\n")  # A single write keeps the lines of several ranks apart.

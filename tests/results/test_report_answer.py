@@ -86,7 +86,7 @@ def test_a_real_report_has_one_table_then_the_answer_and_its_page_folds_the_deta
     unscreened, screened = " ".join(printed.split()).split(" open: ")[1].split(" screened: ")
     assert unscreened.startswith("0 of 6 honest ranks gain over alone, and 6 lose. - the attack 'constant' did harm")
     assert "not bounded: the plain average is no defence" in unscreened
-    assert "'constant' was rejected in every logged round" in screened
+    assert "no logged round used a false message" in screened
     page = (tmp_path / "report.html").read_text("utf-8")
     assert page.index("<table") < page.index("undefended") < page.index("<details") < page.index("did harm")
     assert page.count("the plain average is no defence") == 1

@@ -71,4 +71,4 @@ def test_the_page_explains_the_jump_of_personalising_and_names_the_yardstick_of_
     assert dmtl("report", str(cities), "--html").code == 0
     page = (cities / "report.html").read_text("utf-8")
     assert "In a run that personalises, the last point shows the models after that step" in page
-    assert "compared with that silent run, worst off is" in page
+    assert "compared with that run, worst off is" in page

@@ -317,15 +317,6 @@ class MedianPull(Algorithm[State]):
             return choose_share_from_gains(gains, credit=float(not needs_evidence))
         return 1 - choose_share_from_gains(-gains, credit=0.0)
 
-    def _advise_lone_loop(self, obstacle: float | None) -> str:
-        """Return the ways out for a training loop that stays alone for lack of agreement, or else an empty string."""
-        if self.related or obstacle not in (Obstacle.UNRELATED, Obstacle.OUTVOTED):
-            return ""
-        return (
-            ' If the labels of all sites mean the same, say so by method="auto:related=true", or train one model by '
-            'method="average" with screen="auto".'
-        )
-
     def _has_checks(self) -> bool:
         return self.checks
 

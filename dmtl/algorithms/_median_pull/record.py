@@ -32,6 +32,7 @@ __all__ = [
     "NEGLIGIBLE_SHARE",
     "Obstacle",
     "Record",
+    "advise_lone_loop",
     "assess_models",
     "bound_losses",
     "divide_for_trial",
@@ -226,3 +227,13 @@ def bound_losses(losses: Mat, unit: float) -> Mat:
     """Return 2 loss / (loss + unit), which is between 0 and 2, so that no single row decides a mean."""
     scores: Mat = 2 - 2 * unit / (np.where(np.isnan(losses), np.inf, losses).clip(0) + unit)
     return scores
+
+
+def advise_lone_loop(obstacle: float | None, is_related: bool) -> str:
+    """Return the ways out for a training loop that stays alone for lack of agreement, or else an empty string."""
+    if is_related or obstacle not in (Obstacle.UNRELATED, Obstacle.OUTVOTED):
+        return ""
+    return (
+        ' If the labels of all sites mean the same, say so by method="auto:related=true", or train one model by '
+        'method="average" with screen="auto".'
+    )

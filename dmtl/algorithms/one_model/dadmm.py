@@ -23,9 +23,9 @@ from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Needs, Task, Vec
 
-__all__ = ["DADMM", "ADMMEngine", "State"]
+__all__ = ["DADMM", "DEFAULT_RHO_SHARE", "ADMMEngine", "State"]
 
-_DEFAULT_RHO_SHARE = 0.25
+DEFAULT_RHO_SHARE = 0.25
 """The default of rho, as a share of the largest Lipschitz constant."""
 _MAX_FISTA_STEPS = 10
 """The maximum number of FISTA steps in a round. The next round continues from there, so more steps save no rounds."""
@@ -60,7 +60,7 @@ class ADMMEngine(Engine):
 
     def get_rho(self, local_term: Local) -> float:
         """Return the penalty parameter rho, which by default is a share of the Lipschitz constant."""
-        return _DEFAULT_RHO_SHARE * local_term.smoothness if self.rho is None else self.rho
+        return DEFAULT_RHO_SHARE * local_term.smoothness if self.rho is None else self.rho
 
     def step(self, state: State, mixed: Mat, local_term: Local) -> State:
         """Update the duals by the change from mixing, then solve the local problem."""

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.algorithms.one_model.dadmm import _DEFAULT_RHO_SHARE
+from dmtl.algorithms.one_model.dadmm import DEFAULT_RHO_SHARE
 from dmtl.core._decision import METHOD_PREFIX, Decision
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Vec
@@ -56,7 +56,7 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     mean, largest = np.median(curvatures, axis=0)
     high = _MAX_CURVATURE * mean / sqrt(gap * (2 - gap)) / (2 if name == "dadmm" else degree)
     low = 0 if name == "network-lasso" else high * sqrt(mean / largest)  # A larger sigma shortens its primal steps.
-    if low <= (default := default or _DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
+    if low <= (default := default or DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
         return plan
     value = float(f"{np.clip(default, low, high):.2g}")  # The last digits differ between machines.
     reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."

@@ -13,7 +13,7 @@ import numpy as np
 
 from dmtl.algorithms._median_pull.method import MedianPull
 from dmtl.algorithms._median_pull.probe import Probe
-from dmtl.algorithms._median_pull.record import Obstacle, Record
+from dmtl.algorithms._median_pull.record import Obstacle, Record, advise_lone_loop
 from dmtl.algorithms._median_pull.vote import Voters, count_minority
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.errors import ConfigError
@@ -109,7 +109,7 @@ class _ProbedTensors(CoupledTensors):
         if record and has_trained and self._method.strength:
             self._record = record
             self.scheduler.loop.following = record.report()
-        advice = self._method._advise_lone_loop(record.obstacle if record else None)
+        advice = advise_lone_loop(record.obstacle if record else None, self._method.related)
         self._warn_if_isolated(channel, has_trained and not (record and record.obstacle == Obstacle.DELAYED), advice)
         return channel
 

@@ -35,6 +35,7 @@ def make_runner(table, folder, attack="forge", flooding="ranks", min_count=1):
         "algorithm": f"mixed-model:complete_rows=true,flooding={flooding}",
         "topology": "complete",
         "byzantine": "2",
+        "twin": "silent",
     }
     data = {
         "name": "file",

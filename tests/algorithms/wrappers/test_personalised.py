@@ -142,7 +142,8 @@ def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypat
 def test_the_twin_shares_what_a_rank_derives_from_its_rows(monkeypatch, tmp_path):
     counted = Mock(wraps=Geometry)
     monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.own_rows.Geometry", counted)
-    done = commands.dmtl(*RUN, "--algorithm", "laplacian", "--byzantine", "1", "--rounds", "3", "--out", str(tmp_path))
+    attack = ("--byzantine", "1", "--set", "truthful_scales=true")  # With false scales the twin has other rows.
+    done = commands.dmtl(*RUN, "--algorithm", "laplacian", *attack, "--rounds", "3", "--out", str(tmp_path))
     assert "without attack: " in done.stderr
     # An analysis with learnt scales depends on the messages, which differ in the twin.
     assert sum(np.all(call.args[1] == 1) for call in counted.call_args_list) == 10
