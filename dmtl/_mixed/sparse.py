@@ -49,15 +49,17 @@ def select_forward(products: Block, gradients: Mat, totals: Vec, dof: Vec) -> Sp
     tasks = np.arange(task_count)
     totals = np.where(totals > 0, totals, 1.0)
     curvatures = products + np.eye(feature_count)
+    diagonals = np.diagonal(curvatures, axis1=1, axis2=2)
+    eliminations: list[tuple[Mat, Mat]] = []
     # Column j is the change of all slopes that goes with a unit of slope j, once the selected ones are fitted again.
-    directions = np.broadcast_to(np.eye(feature_count), products.shape)
+    directions = np.tile(np.eye(feature_count), (task_count, 1, 1))
     slopes = np.zeros_like(gradients)
     misfits = np.ones(task_count)
     log_determinants = np.zeros(task_count)
     is_selected = np.zeros(gradients.shape, np.bool_)
     steps = []
     for size in range(1, count_selection_steps(feature_count) + 1):
-        pivots = np.maximum(np.diagonal(curvatures, axis1=1, axis2=2), 1.0)
+        pivots = np.maximum(diagonals, 1.0)
         added_slopes = gradients / pivots
         new_misfits = np.maximum(misfits[:, None] - added_slopes * gradients / totals[:, None], 1e-300)
         log_evidence = -(log_determinants[:, None] + np.log(pivots) + dof[:, None] * np.log(new_misfits)) / 2
@@ -72,10 +74,15 @@ def select_forward(products: Block, gradients: Mat, totals: Vec, dof: Vec) -> Sp
         misfits = new_misfits[tasks, best_features]
         log_determinants = log_determinants + np.log(pivots[tasks, best_features])
         slopes = slopes + directions[tasks, :, best_features] * added_slopes[tasks, best_features, None]
-        multipliers = curvatures[tasks, best_features] / pivots[tasks, best_features, None]
+        pivot_rows = curvatures[tasks, best_features]  # No other row needs the earlier eliminations.
+        for earlier_rows, multipliers in eliminations:
+            pivot_rows -= earlier_rows[tasks, best_features, None] * multipliers
+        multipliers = pivot_rows / pivots[tasks, best_features, None]
         gradients = gradients - multipliers * gradients[tasks, best_features, None]
-        directions = directions - directions[tasks, :, best_features][:, :, None] * multipliers[:, None, :]
-        curvatures = curvatures - curvatures[tasks, best_features][:, :, None] * multipliers[:, None, :]
+        owners, features = np.nonzero(is_selected)
+        directions[owners, features] -= directions[owners, features, best_features[owners], None] * multipliers[owners]
+        diagonals = diagonals - pivot_rows * multipliers
+        eliminations.append((pivot_rows, multipliers))
     path = SparseModels(*(np.stack(parts, axis=-1) for parts in zip(*steps, strict=True)))
     shares, total_evidence = normalise_log_weights(path.log_evidence)
     likeliest_subsets = path.selected[tasks, :, shares.argmax(axis=1)]
