@@ -19,13 +19,10 @@ def list_pages(root: Path) -> list[Path]:
 
 
 def describe_origin(results: Sequence[Result]) -> str:
-    """Return a sentence with the version, processor and cost of some measurements."""
-    origins = dict.fromkeys(
-        f"{f'commit {result.commit}' if result.commit else f'release {result.release}'}, on {result.processor}"
-        for result in results
-    )
+    """Return a sentence with the processors and the cost of some measurements."""
+    processors = dict.fromkeys(name for result in results for name in result.processor.split(" and "))
     seconds = sum(result.seconds for result in results)
-    return f"*Measured with {'; '.join(origins)}, in {seconds:.0f} processor seconds.*"
+    return f"*Measured on {' and '.join(processors)}, in {seconds:.0f} processor seconds.*"
 
 
 def format_block(root: Path, name: str, names_origin: bool) -> str:

@@ -13,7 +13,7 @@ from scipy.linalg import block_diag
 from benchmarks.runner.__main__ import select_commands
 from benchmarks.runner.catalogue import COMMANDS, FIVE_SETS, MOMENTUM, PAGES, RANKINGS
 from benchmarks.runner.journal import Journal
-from benchmarks.runner.pages import MARKED, fill_pages, format_page, list_pages
+from benchmarks.runner.pages import MARKED, describe_origin, fill_pages, format_page, list_pages
 from benchmarks.runner.results import Result, read_result, renew_results, write_result
 from benchmarks.runner.summaries import (
     SETS,
@@ -97,6 +97,11 @@ def test_a_result_with_kept_runs_names_both_origins(root):
     assert result.command == "script.py a"
     assert result.processor.startswith("an abacus and ")
     assert result.seconds >= 100
+
+
+def test_the_line_below_a_table_names_each_processor_once():
+    results = [Result("", "", "a1 and b2", processor, 10, "", []) for processor in ("Xeon and EPYC", "Xeon")]
+    assert describe_origin(results) == "*Measured on Xeon and EPYC, in 20 processor seconds.*"
 
 
 def test_a_journal_keeps_the_stored_runs_without_a_changed_name(root):
