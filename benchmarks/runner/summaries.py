@@ -191,11 +191,14 @@ def tabulate_screens(root: Path) -> Table:
 
 
 def tabulate_momentum(root: Path) -> Table:
-    """Return the errors with mini-batches, without and with momentum, sorted by the worst error with it."""
-    plain_cells = describe_screens(root, "screens-mini-batches")["cell"]
-    cells = describe_screens(root, MOMENTUM).sort_values("error", kind="stable")["cell"]
-    rows = [[screen, plain_cells.get(screen, ""), cell] for screen, cell in cells.items()]
-    return [["screen", "without momentum", "with momentum"], *rows]
+    """Return the errors with momentum, sorted by the worst one, and how much momentum changes that error."""
+    plain_errors = describe_screens(root, "screens-mini-batches")["error"]
+    screens = describe_screens(root, MOMENTUM).drop("learning alone", errors="ignore")
+    rows = [
+        [screen, cell, format_ratio(error / plain_errors[screen]) if screen in plain_errors else ""]
+        for screen, cell, error in screens.sort_values("error", kind="stable").itertuples()
+    ]
+    return [["screen", "with momentum", "worst error over that without momentum"], *rows]
 
 
 SUMMARIES: dict[str, tuple[Iterable[str], Callable[[Path], Table]]] = {

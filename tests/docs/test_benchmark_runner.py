@@ -183,8 +183,8 @@ def test_the_summary_of_momentum_pairs_the_screens_although_they_were_tuned_diff
         ]
         write_result(root, name, Result("", "", "", "", 0, "", [[["seed", "screen", "attack", "error"], *rows]]))
     assert SUMMARIES["momentum"][1](root)[1:] == [
-        ["`huber`", "2.000; 5.000 (tau=1)", "1.000; **7.000** (tau=3)"],
-        ["`median`", "1.000; **4.000**", "6.000; 8.000"],
+        ["`huber`", "1.000; **7.000** (tau=3)", "1.40"],
+        ["`median`", "6.000; 8.000", "2.00"],
     ]
 
 
