@@ -132,6 +132,11 @@ def test_only_models_are_clipped_at_a_fixed_radius(method, names):
     assert [part["name"] for part in config.screen] == names
 
 
+def test_the_settings_of_a_study_of_format_18_keep_the_clip_of_gradients():
+    config = plan(data="digits", test=0.9, partition="iid", algorithm=SentGradients(), format=18).config
+    assert [part["name"] for part in config.screen] == ["clip", "median"]
+
+
 def test_no_gradient_of_a_neighbour_stops_mgda_with_a_clip():
     def step(method):
         return dmtl.simulate("complete", TASKS, method, rounds=1, byzantine={4: "constant:value=0"}).models[:4]
