@@ -72,16 +72,11 @@ def test_summed_gradients_give_the_models_of_averaging_the_model(loop, options):
 @pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 @pytest.mark.parametrize("screen", sorted(BUILTIN["screen"]))
 def test_every_screen_that_takes_a_model_takes_a_sum(screen):
-    def measure(kind):
-        options = {"ranks": 7, "topology": "complete", "screen": add_board_settings("screen", screen), "force": True}
-        try:
-            return np.linalg.norm(spawn_models(partial(descend, kind), **options) - 1)
-        except dmtl.DmtlError:
-            return np.nan
-
-    summed, averaged = measure("gradient"), measure("model")
-    assert np.isnan(summed) == np.isnan(averaged)
-    assert not summed > 2 * averaged
+    # A loop has no rows from which the anchor could take these settings.
+    spec = f"{screen}:step_size=0.1,radius=1" if screen == "gate-cap-anchor" else add_board_settings("screen", screen)
+    options = {"ranks": 7, "topology": "complete", "screen": spec, "force": True}
+    summed, averaged = (spawn_models(partial(descend, kind), **options) for kind in ("gradient", "model"))
+    assert np.linalg.norm(summed - 1) <= 2 * np.linalg.norm(averaged - 1) < np.inf
 
 
 @pytest.mark.parametrize("overlapped", [False, True])
