@@ -39,6 +39,7 @@ def check_twin(folder, settings):
         assert (entry.influence.silent_error, entry.influence.twin) == (last["test_rmse"], "honest")
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("kind", RUNS)
 def test_the_twin_is_the_run_without_byzantine_ranks(kind, tmp_path):
     done = dmtl(*list_options(*RUNS[kind], "--byzantine 0,"), str(tmp_path / "attacked"))

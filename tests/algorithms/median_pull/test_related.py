@@ -68,6 +68,7 @@ def test_a_loop_gets_no_such_advice_if_it_has_the_setting_or_follows(method, slo
     assert "related=true" not in said
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize(
     "method", ["auto:step_size=0.005", "median-pull:step_size=0.005", "median-pull:step_size=0.005,hold_out=0.2"]
 )
