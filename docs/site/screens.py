@@ -48,7 +48,8 @@ Begin with `--screen auto`, which [chooses a defence](experiments.md#byzantine-r
 |setting|compare with|weak baselines|
 |-|-|-|
 |one model, full gradients|`auto`, `nnm+median`, `geometric-median`|`krum`; the plain `median` if classes are skewed|
-|one model, mini-batches|`auto` and `geometric-median` with `momentum=0.9`, and `smea` without it|`ios`, clipping without `tolerance`|
+|one model, mini-batches|`auto` and `geometric-median` with `momentum=0.9`, \
+and `smea` without it|`ios`, clipping without `tolerance`|
 |related tasks|`auto`, `nnm+median`, `geometric-median`|`step-clipping`, which keeps little of the gain of `laplacian`|
 |clusters of tasks|`gate-cap-anchor`, `ubar`, `loss-weighted`|medians and trimmed means, which mix the clusters|
 
