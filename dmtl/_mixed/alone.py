@@ -51,6 +51,8 @@ class Alone(NamedTuple):
     """
     scaled_share: Vec = np.zeros(())
     """() The share of the scaled classifier in ``model``."""
+    confidence: Vec = np.ones(())
+    """() The factor on a classifier's final scores. It is below 1 if a column may separate the classes by chance."""
 
     def compute_prior(self, design: Design) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a square root (d, d) of its covariance, in units of the noise."""
@@ -146,7 +148,8 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
         variances = np.column_stack((variances, np.full(len(row_counts), LEVEL_PRIOR_VARIANCE)))
-    return Alone(models, variances, means, is_varying, log_evidence - chosen_evidence, np.zeros(len(models)))
+    log_gains = log_evidence - chosen_evidence
+    return Alone(models, variances, means, is_varying, log_gains, np.zeros_like(log_gains), np.ones_like(log_gains))
 
 
 def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool) -> _Ridges:

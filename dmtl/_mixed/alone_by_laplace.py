@@ -12,11 +12,9 @@ from contextlib import suppress
 import numpy as np
 
 from dmtl._linear.numerics import normalise_log_weights
-from dmtl._linear.ridge_prior import compute_log_prior as compute_ratio_prior
 from dmtl._mixed.alone import Alone, find_own_scales
-from dmtl._mixed.fit import LATENT_VARIANCE
 from dmtl._mixed.marginal import MANY_PARAMETERS
-from dmtl._mixed.own_model import fit_alone_by_laplace
+from dmtl._mixed.own_model import fit_alone_by_laplace, measure_scores
 from dmtl._mixed.pooled import fit_ridge
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl._mixed.sparse import compute_log_prior, count_selection_steps, select_forward
@@ -28,6 +26,8 @@ __all__ = ["average_own_models"]
 
 MIN_SCALE_RATIO = 3.0
 """A ridge on the task's own scale is fitted only if the scales of two columns differ by more than this factor."""
+CERTAIN_LOG_ODDS = np.log(1e5)
+"""A sparse model that beats the ridge by these odds is not due to chance. It then separates about 25 rows or more."""
 
 
 def average_own_models(rows: Observations, common_ridge: Alone, design: Design) -> Alone:
@@ -53,43 +53,39 @@ def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design
     design = design._replace(groups=(), random=None)
     centred_x = (rows.x[:, : len(common_ridge.centre)] - common_ridge.centre) * common_ridge.varies
     scales = find_own_scales(np.average(centred_x**2, axis=0, weights=rows.weights)[None])[0]
-    is_wide = rows.family != "poisson" and len(scales) > max(len(rows.y), MANY_PARAMETERS)
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
         ridges = [common_ridge]
         if scales[common_ridge.varies].max() > MIN_SCALE_RATIO * scales[common_ridge.varies].min():
             ridges.append(_fit_columns(rows, common_ridge, scales, np.ones_like(common_ridge.varies), design))
         models = list(ridges)
-        for is_selected in _select_columns(rows, centred_x / scales, design):
+        selection_log_odds = 0.0
+        for is_selected, log_bayes_factor in _select_columns(rows, centred_x / scales, design):
+            selection_log_odds = np.logaddexp(0.0, log_bayes_factor)
             log_prior = np.array(compute_log_prior(int(is_selected.sum()), len(is_selected)))
-            model = _fit_columns(rows, common_ridge, scales, is_selected, design)
-            if is_wide:
-                # One of so many columns often separates the classes by chance, and the rows then choose a huge prior
-                # variance. That choice pays with its density under the prior of l2=auto, beside the ridge's.
-                variances = np.array([model.variances, common_ridge.variances])[:, design.is_slope][:, :: design.scores]
-                ratios = variances @ np.square(centred_x).mean(axis=0) / LATENT_VARIANCE
-                log_prior += min(np.subtract(*compute_ratio_prior(ratios)), 0.0)
-            models.append(model._replace(log_gain=log_prior))
+            models.append(_fit_columns(rows, common_ridge, scales, is_selected, design)._replace(log_gain=log_prior))
         if len(models) == 1:
             return common_ridge
         log_evidence = np.concatenate([fit_alone_by_laplace(rows, model, design).log_evidence for model in models])
         shares, total_evidence = normalise_log_weights(log_evidence[None])
         mean_model = shares[0] @ np.array([model.model for model in models])
-        if is_wide and len(models) > len(ridges):
-            # A share s of the averaged probabilities gives log odds of at most 2 artanh(s), however steep the model is.
-            scores = centred_x @ models[-1].model[design.is_slope].reshape(-1, design.scores)
-            excess = shares[0, -1] - 2 * np.arctanh(shares[0, -1]) / np.linalg.norm(scores, axis=1).mean()
-            mean_model += np.fmax(excess, 0.0) * (common_ridge.compute_prior(design)[0] - models[-1].model)
         likelier_index = int(log_evidence[: len(ridges)].argmax())
         log_gain = total_evidence[0] - np.log(len(models)) - log_evidence[likelier_index]
+        confidence = np.ones(())
+        is_wide = rows.family != "poisson" and len(scales) > max(len(rows.y), MANY_PARAMETERS)
+        if is_wide and selection_log_odds and log_evidence[-1] - log_evidence[likelier_index] < CERTAIN_LOG_ODDS:
+            # One of so many columns may separate the classes by chance, and then gets an arbitrarily steep slope.
+            # So a typical row gets no higher odds than the selection itself has, or than the ridge gives it.
+            max_score = np.maximum(selection_log_odds, measure_scores(rows, ridges[likelier_index].model))
+            confidence = np.fmin(max_score / measure_scores(rows, mean_model), 1.0)
         if np.isfinite(mean_model).all():
-            return ridges[likelier_index]._replace(model=mean_model, log_gain=log_gain)
+            return ridges[likelier_index]._replace(model=mean_model, log_gain=log_gain, confidence=confidence)
     return common_ridge
 
 
-def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[Mask]:
+def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[tuple[Mask, float]]:
     """Yield a mask of the standardised columns ``x`` that least squares selects for any class, or for the count rate.
 
-    Nothing is yielded if no subset is likelier than a model without slopes.
+    It comes with its log Bayes factor against a model without slopes. Nothing is yielded if that model is likelier.
     """
     if not count_selection_steps(x.shape[1]):
         return
@@ -100,8 +96,8 @@ def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[Mask
     products = np.tile((x.T * weights) @ x, (len(targets), 1, 1))
     dof = np.full(len(targets), len(x) - 1.0)
     sparse_models = select_forward(products, (targets * weights) @ x, targets**2 @ weights, dof)
-    if (sparse_models.log_evidence > 0).any():
-        yield np.logical_or.reduce(sparse_models.selected[sparse_models.log_evidence > 0])
+    if (is_likelier := sparse_models.log_evidence > 0).any():
+        yield sparse_models.selected[is_likelier].any(axis=0), sparse_models.log_evidence[is_likelier].sum()
 
 
 def _fit_columns(rows: Observations, common_ridge: Alone, scales: Vec, is_selected: Mask, design: Design) -> Alone:

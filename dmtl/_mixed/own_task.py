@@ -56,11 +56,11 @@ class OwnTask:
     def alone(self) -> Vec:
         """(d,) The model of learning alone."""
         if isinstance(self.rows, Summary) or self.rows.family != "bernoulli":
-            return self.ridge.model
+            return self.ridge.confidence * self.ridge.model
         _, root = self.ridge.compute_prior(self.design)
         covariance = RowSpan(self.rows, len(root)).condition(root @ root.T, self.ridge.model)
         model = moderate_confidence(self.rows, self.ridge.model, covariance)
-        return mix_in_scaled_classifier(model, self.rows, self.design)[0]
+        return self.ridge.confidence * mix_in_scaled_classifier(model, self.rows, self.design)[0]
 
     @cached_property
     def first_summary(self) -> Summary:

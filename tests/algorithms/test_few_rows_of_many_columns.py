@@ -5,14 +5,16 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+import dmtl
+from dmtl._mixed import alone_by_laplace
 from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.data import Dataset
 from tests.support.mixed import build
 
 
-def measure_alone(x, y, loss):
-    """Return the test metrics of learning alone from the first 20 rows."""
-    (task,) = build([Dataset(x[:20], y[:20], x[:0], y[:0], x[20:], y[20:], int(y.max()) + 1)], loss)
+def measure_alone(x, y, loss, count=20):
+    """Return the test metrics of learning alone from the first ``count`` rows."""
+    (task,) = build([Dataset(x[:count], y[:count], x[:0], y[:0], x[count:], y[count:], int(y.max()) + 1)], loss)
     return task.evaluate(fit_baseline_models([task])[0])
 
 
@@ -39,6 +41,27 @@ def test_a_flattened_sparse_model_keeps_the_shares_of_the_classes():
 
 def test_a_column_that_truly_separates_the_classes_is_still_found():
     assert measure_alone(*draw_separating_column(420, 1.0), "logistic")["test_error"] < 0.05
+
+
+def test_doubt_about_a_column_changes_no_predicted_class(monkeypatch):
+    rows = draw_separating_column(420, 0.0)
+    doubting = measure_alone(*rows, "logistic")
+    monkeypatch.setattr(alone_by_laplace, "MANY_PARAMETERS", np.inf)
+    trusting = measure_alone(*rows, "logistic")
+    assert doubting["test_error"] == trusting["test_error"] < 0.1
+    assert doubting["test_loss"] != trusting["test_loss"]
+
+
+def test_a_column_that_separates_too_many_rows_for_chance_keeps_its_steep_slope():
+    assert measure_alone(*draw_separating_column(420, 0.0), "logistic", 32)["test_loss"] < 0.08
+
+
+def test_auto_doubts_such_a_column_too():
+    tables = [draw_separating_column(20, 0.0, seed) for seed in range(4)]
+    tables = [(np.roll(x, site, axis=1), y) for site, (x, y) in enumerate(tables)]
+    tasks = [(x[:20], y[:20], x[20:], y[20:]) for x, y in tables]
+    losses = dmtl.simulate("complete", tasks, "auto", loss="logistic").history["test_loss"][-1]
+    assert losses.max() < 3.5 * np.log(2)
 
 
 @pytest.mark.parametrize("size", [1e-3, 1e-6])
