@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import numpy as np
@@ -165,6 +165,12 @@ class Fit:
         estimate = self.estimate
         other_fit = self if task is None else self._refit_without(task)
         mean, between_covariance, mean_covariance = other_fit.leave_task_out(task if other_fit is self else None)
+        if task is not None and self.used[task] and estimate.opposition is not None:
+            # The screen has kept such a task from widening the population, but it may be honest and have the opposite
+            # slopes, which lie twice the mean away.
+            reversal = 2 * mean * self.design.is_slope * self.scales.varying
+            if lost_weight := 1 - estimate.opposition[self._used_indices[task]]:
+                between_covariance = between_covariance + lost_weight * np.outer(reversal, reversal)
         return Prior(
             other_fit.origin + other_fit.to_model @ mean,
             other_fit.convert_covariance(between_covariance),
@@ -358,8 +364,17 @@ class Fit:
 
     def convert_covariance(self, covariance: Mat) -> Mat:
         """Return a covariance (d, d) in the coordinates of the ranks' models."""
-        model_covariance: Mat = self.to_model @ covariance @ self.to_model.T
+        model_covariance: Mat = self._compact_to_model @ covariance @ self._compact_to_model.T
         return model_covariance
+
+    @cached_property
+    def _compact_to_model(self) -> Any:
+        """The nearly diagonal ``to_model``, as a sparse matrix if it is large."""
+        if self.design.features <= MANY_PARAMETERS:
+            return self.to_model
+        from scipy.sparse import csr_array
+
+        return csr_array(self.to_model)
 
     @cached_property
     def width_shares(self) -> Vec:

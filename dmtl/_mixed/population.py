@@ -112,6 +112,8 @@ class Estimate(NamedTuple):
     """A task with r > 1 times the typical noise has r to this power times the covariance between tasks."""
     converged: bool = True
     """False if the optimiser of the classical model has stopped short of the maximum."""
+    opposition: Vec | None = None
+    """(n,) The factor of each weight that penalises tasks which contradict the others' mean."""
 
     def covariance(self, task: int | None = None) -> Mat:
         """Return the covariance (d, d) between tasks, with axes that were found without ``task``."""
@@ -180,6 +182,7 @@ class _Fit:
         self.scales = scales
         self.weights: Vec = np.ones(len(tasks.x))
         self.collusion: Vec = np.ones(len(tasks.x))
+        self.opposition: Vec = np.ones(len(tasks.x))
         self.tolerances = screen.find_tolerances(tasks, design)
         terms, kinds = _assign_terms(design)
         kind_scales = np.full(kinds.max() + 1, scales.slope_variance)
@@ -288,6 +291,7 @@ class _Fit:
             residual_dof=self.residual_dof,
             collusion=self.collusion,
             coupling=self.coupling,
+            opposition=self.opposition,
         )
 
     def _measure_moments(
@@ -432,7 +436,8 @@ class _Fit:
             screen.weigh_coordinates(z_scores, noise_shares),
         )
         weights = screen.weigh_leverage(moments.leverages) * distance_weights * self.collusion
-        weights *= screen.weigh_noise(self.noises, self.tasks) * screen.weigh_opposition(moments.agreements)
+        self.opposition = screen.weigh_opposition(moments.agreements)
+        weights *= screen.weigh_noise(self.noises, self.tasks) * self.opposition
         change = float(np.abs(weights - self.weights).max())
         # A weight falls at once and rises by half the way, which keeps the iteration from oscillating.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)

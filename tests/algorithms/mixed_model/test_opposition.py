@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+import dmtl
 from dmtl._mixed.fit import Fit
 from dmtl._mixed.screen import weigh_opposition
 from dmtl._mixed.summary import Design, PseudoRows
@@ -26,6 +27,18 @@ def test_three_forgers_of_an_ordinary_size_do_not_cancel_the_mean():
     fit = Fit([*forgeries, *summaries[3:]], DESIGN)
     assert fit.estimate.weights[:3].max() < 0.3
     assert fit.compute_base_prior(None).mean @ slopes > 0.7 * honest_mean @ slopes
+
+
+def test_honest_tasks_with_opposite_slopes_gain_as_much_as_the_others():
+    rng = np.random.default_rng(0)
+    slopes = rng.normal(size=120) / 11
+    tasks = []
+    for sign in [-1] * 2 + [1] * 10:
+        x = rng.normal(size=(340, 120))
+        y = x @ (sign * slopes + rng.normal(0, 0.015, 120)) + rng.normal(0, 0.4, 340)
+        tasks.append((x[:40], y[:40], x[40:], y[40:]))
+    errors = dmtl.simulate("complete", tasks, "auto", loss="least-squares").history["test_rmse"][-1]
+    assert errors[:2].mean() < 1.15 * errors[2:].mean()
 
 
 def test_honest_tasks_keep_their_weights():
