@@ -141,8 +141,14 @@ def test_a_column_of_numbers_beside_numbered_ones_is_no_vector():
 
 def test_a_formula_takes_all_positions_by_its_dot_or_none():
     assert dmtl.fit(ROWS, formula="y ~ . + (1 | site)", folds=0).predict(ROWS).shape == (60,)
-    with pytest.raises(ConfigError, match="column 'e' has several values in a cell"):
+    with pytest.raises(ConfigError, match=r"column 'e' has several values in a cell.*only by its dot"):
         dmtl.fit(ROWS, formula="y ~ `e[0]` + (1 | site)")
+
+
+def test_a_formula_can_subtract_a_column_of_vectors():
+    rows = ROWS.assign(age=np.cos(np.arange(60)))
+    models = [dmtl.fit(rows, formula=f"y ~ {terms} + (1 | site)", folds=0) for terms in (". - e", "age")]
+    np.testing.assert_array_equal(*(model.predict(rows) for model in models))
 
 
 def test_a_summary_counts_the_effects_that_it_does_not_name():

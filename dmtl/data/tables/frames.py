@@ -94,6 +94,7 @@ def _convert_column(source: str, name: str, series: Any, options: ReadOptions) -
                 f"{source!r}, column {name!r} has several values in a cell. Give each its own column, or leave it out"
                 + advise("data.drop", (*options.drop, name), ": {}")
                 + "."
+                + " A formula takes vectors only by its dot, as in 'y ~ .'." * bool(options.formula)
             )
         if options.by_codes and any(isinstance(cell, bytes) for cell in cells.dropna().head(1)):
             cells = cells.map(lambda cell: _decode_cell(cell, options), na_action="ignore")

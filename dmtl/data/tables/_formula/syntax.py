@@ -251,9 +251,10 @@ class _Parser:
         Raise ConfigError if any other token is neither an operator, a parenthesis nor a small integer.
         """
         text: str = token.token
-        if text == ".":
-            self._has_dot = True
-            columns = [self._add_factor(f"`{name}`") for name in self._other_columns or ()]
+        names = self._other_columns or ()
+        if text == "." or (text not in names and f"{text}[0]" in names):  # A column of vectors has been spread.
+            self._has_dot |= text == "."
+            columns = [self._add_factor(f"`{name}`") for name in names if text in (".", name.rpartition("[")[0])]
             return f"( {' + '.join(columns) or _UNKNOWN_COLUMNS} )"
         if offset := token.kind.value == "python" and re.fullmatch(r"offset\((.+)\)", text, re.DOTALL):
             _name_expression(offset[1])
