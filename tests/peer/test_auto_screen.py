@@ -350,7 +350,6 @@ def test_a_loop_of_format_17_says_once_that_it_goes_on_under_a_new_rule(options,
 
 
 @pytest.mark.every_case
-@pytest.mark.every_case
 @pytest.mark.parametrize(
     ("method", "content"), [("local-tracking", Content.TRACKER), ("scaffold-gossip", Content.GRADIENT)]
 )

@@ -207,18 +207,22 @@ def test_lightning_keeps_a_named_version_and_resumes_from_last(tmp_path, has_own
     assert len([*tmp_path.glob("*/first*" if has_own_versions else "rank-*/*/first0")]) == 3
 
 
-def test_a_common_version_whose_last_checkpoint_would_be_lost_is_refused(tmp_path):
+@pytest.mark.filterwarnings("ignore:.*there is no last checkpoint")
+def test_a_common_version_is_refused_only_if_the_last_checkpoint_is_asked_for(tmp_path):
+    settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: "first", "max_steps": 2}
+    with_lightning(tmp_path, "average", **settings)
+    assert len([*tmp_path.glob("rank-*/*/first/checkpoints/last.ckpt")]) == 3
     with pytest.raises(dmtl.ConfigError, match="dirpath"):
-        with_lightning(tmp_path, "average", saver=lambda rank: {"save_last": True}, version=lambda rank: "first")
+        with_lightning(tmp_path, "average", lambda rank: "last", **settings)
 
 
-@pytest.mark.filterwarnings("ignore:.*exists and is not empty")
+@pytest.mark.filterwarnings("ignore:.*exists and is not empty", "ignore:.*there is no last checkpoint")
 def test_a_second_start_with_a_common_numbered_version_says_that_it_starts_afresh(tmp_path):
     settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: 0, "max_steps": 5}
     settings |= {"log_every_n_steps": 1}
     with_lightning(tmp_path, "average", **settings)
     with pytest.warns(UserWarning, match="starts afresh.*its own version or dirpath"):
-        with_lightning(tmp_path, "average", **settings)
+        with_lightning(tmp_path, "average", lambda rank: "last", **settings)
 
 
 def test_every_site_writes_its_logs_whatever_rank_lightning_has_read_from_slurm(tmp_path, monkeypatch):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import traceback
 from collections.abc import Mapping
 from typing import Any
 
@@ -18,6 +19,12 @@ from dmtl.runtime.observers import issue_warnings
 __all__ = ["LightningEvents"]
 
 _RESUME = "To resume, pass that path, or give each rank its own version or dirpath."
+
+
+def _asks_for_last(trainer: Any) -> bool:
+    """Return whether the running call of ``fit`` has ``ckpt_path="last"``. Lightning forgets that if it finds none."""
+    calls = (frame.f_locals for frame, _ in traceback.walk_stack(None) if frame.f_code.co_name == "fit")
+    return any(arguments.get("self") is trainer and arguments.get("ckpt_path") == "last" for arguments in calls)
 
 
 class LightningEvents(SiteCallback):
@@ -41,6 +48,7 @@ class LightningEvents(SiteCallback):
         path = (logger.log_dir if version else logger.save_dir) if is_default else None
         # Lightning has looked for ckpt_path="last" before this call, and will look in the same folder next time.
         has_last = any(getattr(saver, "save_last", 0) and not saver.dirpath for saver in trainer.checkpoint_callbacks)
+        has_last = has_last and _asks_for_last(trainer)
         if is_same_path(self._peer, path) and is_default and not (version and has_last):
             rank_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"), version=version)
             trainer.loggers = [rank_logger, *trainer.loggers[1:]]
