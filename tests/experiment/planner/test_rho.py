@@ -56,6 +56,16 @@ def test_uneven_curvatures_keep_rho_lower_on_a_long_ring():
     assert 1 < uneven < 0.7 * even
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize("method", ["pdmm", "dadmm"])
+def test_rho_is_not_raised_for_a_short_run_nor_when_that_is_resumed(method):
+    settings = {"ranks": 24, "algorithm": method, "data": "synthetic:features=5,clusters=1", "rounds": 20}
+    former = dmtl.simulate("ring", **settings, format=18)
+    np.testing.assert_allclose(dmtl.simulate("ring", **settings).models, former.models)
+    first = dmtl.plan(parse_config(settings))
+    assert dmtl.plan(parse_config(tomllib.loads(to_toml(first.config)) | {"rounds": 500})).method == first.method
+
+
 def test_sigma_is_never_raised():
     assert plan_method(topology="ring", algorithm="network-lasso").sigma == 0.3
 
