@@ -16,7 +16,7 @@ from dmtl.results._advice import ATTACK_AS_CAUSE, SHORTER_STEPS, advise_on_growt
 from dmtl.results._defence import describe_isolated_ranks
 from dmtl.results._defence_table import Defence, Influence, name_tasks
 from dmtl.results._harm import average_influences
-from dmtl.results._verdict import NO_MESSAGE_USED, is_attack_rejected, list_influences
+from dmtl.results._verdict import NO_MESSAGE_USED, list_influences
 from dmtl.results.ending import Ending
 from dmtl.results.files import read_settings
 from dmtl.results.report.formatting import format_number
@@ -60,7 +60,7 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
 
 def _are_messages_innocent(defence: Defence) -> bool:
     """Return whether no false message was used, or the run is no worse than without attack."""
-    return defence.twin == "honest" and (defence.harm == "none" or is_attack_rejected(defence.ranks))
+    return defence.twin == "honest" and (defence.harm == "none" or defence.rejected)
 
 
 def _is_harm_suspected(defence: Defence | None) -> bool:

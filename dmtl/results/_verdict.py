@@ -26,7 +26,7 @@ from dmtl.results._harm import Harm, assess_harm, average_influences
 from dmtl.results._metric import ALONE_ONLINE_ERROR, AUC, ONLINE_ERROR, WORSE_THAN_ALONE_RATIO, get_online_error_alone
 from dmtl.results.report.formatting import format_number, name_metric
 
-__all__ = ["NO_MESSAGE_USED", "Threat", "is_attack_rejected", "judge_attack", "list_influences"]
+__all__ = ["NO_MESSAGE_USED", "Threat", "judge_attack", "list_influences"]
 
 NO_MESSAGE_USED = "honest messages went unused too"
 _NEGLIGIBLE_CHANGE = 0.01
@@ -80,17 +80,19 @@ def judge_attack(
     twin = next((influence.twin for influence in list_influences(ranks).values()), "")
     is_twin_silent = twin == "silent" if twin else threat.has_silent_twin
     threat = threat._replace(has_silent_twin=is_twin_silent)
+    is_rejected = {*attacker_weights} == {0} and not threat.is_relayed and (is_twin_silent or not threat.has_few_logs)
     # Even an attack without a way to act may withhold rows, or claim false scales.
     may_be_inert = is_twin_silent or not (harm and (harm.level == "harmful" or harm.mean.rise >= _DOUBLING))
     if may_be_inert and (reason := _explain_inaction(threat, screen, attacker_weights, honest_weights, influences)):
         opening = f"{attack} had no way to act, and tested no defence"
         sentence = f"{opening}: {reason}"
         outcome = opening if reason == threat.powerless else sentence  # The run has warned of that reason.
-        return Defence(screen, "no way to act", sentence, ranks, harm="none", outcome=outcome, twin=twin)
+        return Defence(
+            screen, "no way to act", sentence, ranks, harm="none", outcome=outcome, twin=twin, rejected=is_rejected
+        )
 
     defender = "the check of messages" if screen in UNSCREENED else f"the {screen} screen"
     guarantee = _describe_guarantee(threat, defender)
-    is_rejected = is_attack_rejected(ranks) and not threat.is_relayed and (is_twin_silent or not threat.has_few_logs)
     may_be_stopped = harm and harm.level == "none" and screen not in UNSCREENED
     if harm is None:
         verdict = "unknown"
@@ -118,13 +120,10 @@ def judge_attack(
         is_unchecked = screen in UNSCREENED and min(attacker_weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
     sentence = f"{outcome} ({evidence}); {guarantee}"
-    defence = Defence(screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee, twin=twin)
+    defence = Defence(
+        screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee, twin=twin, rejected=is_rejected
+    )
     return replace(defence, harm=harm.level, worst_rank=harm.worst_rank) if harm else defence
-
-
-def is_attack_rejected(ranks: Sequence[RankWeight]) -> bool:
-    """Return whether honest ranks have judged messages of Byzantine ranks, and used none in any logged round."""
-    return {entry.weight for entry in ranks if entry.byzantine} - {None} == {0}
 
 
 def list_influences(ranks: Sequence[RankWeight]) -> dict[int, Influence]:

@@ -91,6 +91,7 @@ def test_beside_an_honest_twin_the_error_and_the_use_of_messages_decide(weight, 
     threat = Threat("push", "", "", "a bound", False, {0: [1]})._replace(**facts)
     defence = judge_attack(threat, "median", ranks, {}, {})
     assert (defence.verdict, defence.outcome, defence.twin) == (verdict, f"the attack 'push' {outcome}", "honest")
+    assert defence.rejected == (weight == 0 and not facts.keys() & {"has_few_logs", "is_relayed"})
 
 
 @pytest.mark.parametrize("powerless", ["", "it is silence"])
