@@ -14,7 +14,7 @@ import numpy as np
 from dmtl._linear.numerics import normalise_log_weights
 from dmtl._mixed.alone import Alone, find_own_scales
 from dmtl._mixed.marginal import MANY_PARAMETERS
-from dmtl._mixed.own_model import fit_alone_by_laplace, measure_scores
+from dmtl._mixed.own_model import fit_alone_by_laplace
 from dmtl._mixed.pooled import fit_ridge
 from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl._mixed.sparse import compute_log_prior, count_selection_steps, select_forward
@@ -75,11 +75,16 @@ def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design
         if is_wide and selection_log_odds and log_evidence[-1] - log_evidence[likelier_index] < CERTAIN_LOG_ODDS:
             # One of so many columns may separate the classes by chance, and then gets an arbitrarily steep slope.
             # So a typical row gets no higher odds than the selection itself has, or than the ridge gives it.
-            max_score = np.maximum(selection_log_odds, measure_scores(rows, ridges[likelier_index].model))
-            confidence = np.fmin(max_score / measure_scores(rows, mean_model), 1.0)
+            max_score = np.maximum(selection_log_odds, _measure_scores(rows, ridges[likelier_index].model))
+            confidence = np.fmin(max_score / _measure_scores(rows, mean_model), 1.0)
         if np.isfinite(mean_model).all():
             return ridges[likelier_index]._replace(model=mean_model, log_gain=log_gain, confidence=confidence)
     return common_ridge
+
+
+def _measure_scores(rows: Observations, model: Vec) -> float:
+    """Return the mean norm of the scores that a ``model`` (d,) gives the rows. For two classes these are log odds."""
+    return float(np.linalg.norm(rows.x @ model.reshape(rows.x.shape[1], -1), axis=1).mean())
 
 
 def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[tuple[Mask, float]]:

@@ -28,14 +28,7 @@ from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = [
-    "Candidate",
-    "OwnModel",
-    "fit_alone_by_laplace",
-    "fit_cooperative_by_laplace",
-    "measure_scores",
-    "moderate_confidence",
-]
+__all__ = ["Candidate", "OwnModel", "fit_alone_by_laplace", "fit_cooperative_by_laplace", "moderate_confidence"]
 
 WIDTH_TOLERANCE = 0.3
 """The mode is not searched again if the logarithm of the factor of the prior's covariance is nearer to 0 than this."""
@@ -139,11 +132,6 @@ def _average_over_dispersions(find_mode: Callable[[Observations], _Mode], rows: 
         likelier_mode.prior_covariance,
         likelier_mode.dual,
     )
-
-
-def measure_scores(rows: Observations, model: Vec) -> float:
-    """Return the mean norm of the scores that a ``model`` (d,) gives the rows. For two classes these are log odds."""
-    return float(np.linalg.norm(rows.x @ model.reshape(rows.x.shape[1], -1), axis=1).mean())
 
 
 def moderate_confidence(rows: Observations, mode: Vec, covariance: Mat) -> Vec:

@@ -23,13 +23,7 @@ from dmtl._mixed.fit import WIDTHS, Prior
 from dmtl._mixed.likelihoods import expand_loss
 from dmtl._mixed.limits import measure_extrapolation, measure_reliability, shorten_moves
 from dmtl._mixed.own_least_squares import NOISE_STEPS, fit_alone_candidate, fit_cooperative_candidate
-from dmtl._mixed.own_model import (
-    OwnModel,
-    fit_alone_by_laplace,
-    fit_cooperative_by_laplace,
-    measure_scores,
-    moderate_confidence,
-)
+from dmtl._mixed.own_model import OwnModel, fit_alone_by_laplace, fit_cooperative_by_laplace, moderate_confidence
 from dmtl._mixed.screen import describe_columns
 from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
 from dmtl._mixed.unseen import compute_allowances, find_unseen_space
@@ -105,6 +99,8 @@ def _fit_batch(
         candidates = [fit_alone_by_laplace(own_rows, own_alone, design)] if has_alone_candidate else []
         candidates += [fit_cooperative_by_laplace(own_rows, prior, design) for (prior,) in offered_priors]
 
+    # No move could undo a steep slope that is due to chance, since most of it lies where the rows see nothing.
+    alone = alone._replace(model=alone.confidence[:, None] * alone.model)
     log_evidence, models, prior_covariances, noises = (
         np.stack(parts, axis=1) for parts in zip(*candidates, strict=True)
     )
@@ -189,9 +185,6 @@ def _fit_batch(
         covariances = covariances + move[:, :, None] * move[:, None, :]
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate_confidence(own_rows, model[0], covariances[0])[None]
-    if alone.confidence[0] < 1:  # That doubt concerns only the part of the scores that comes from learning alone.
-        scores = shares[0] * [measure_scores(own_rows, anchors[0] + move) for move in moves[0]]
-        model = model * (1 - (1 - alone.confidence[0]) * scores[0] / scores.sum())
     if has_alone_candidate and uses_priors:  # Intervals also allow for the population's slopes that were not adopted.
         unseen_residuals = unseen_space.project((means - model)[:, None])[:, 0]
         covariances = covariances + unseen_residuals[:, :, None] * unseen_residuals[:, None, :]

@@ -56,12 +56,32 @@ def test_a_column_that_separates_too_many_rows_for_chance_keeps_its_steep_slope(
     assert measure_alone(*draw_separating_column(420, 0.0), "logistic", 32)["test_loss"] < 0.08
 
 
-def test_auto_doubts_such_a_column_too():
-    tables = [draw_separating_column(20, 0.0, seed) for seed in range(4)]
-    tables = [(np.roll(x, site, axis=1), y) for site, (x, y) in enumerate(tables)]
+def test_doubt_about_a_column_leaves_a_rare_class_rare():
+    x = np.random.default_rng(5).normal(size=(420, 200))
+    y = 1 * (np.arange(420) % 10 == 0)
+    x[:, 0] += 4 * y
+    assert measure_alone(x, y, "logistic")["test_loss"] < -0.1 * np.log(0.1) - 0.9 * np.log(0.9)
+
+
+def measure_auto(tables, metric):
+    """Return each site's metric after they have learnt together from the first 20 rows."""
     tasks = [(x[:20], y[:20], x[20:], y[20:]) for x, y in tables]
-    losses = dmtl.simulate("complete", tasks, "auto", loss="logistic").history["test_loss"][-1]
-    assert losses.max() < 3.5 * np.log(2)
+    return dmtl.simulate("complete", tasks, "auto", loss="logistic").history[metric][-1]
+
+
+def test_a_site_with_such_a_column_still_gains_from_related_sites():
+    tables = [draw_separating_column(20 * (seed == 5), 0.0, seed) for seed in range(6)]
+    for x, y in tables:
+        x[:, 1:] += 0.15 * (2 * y[:, None] - 1)
+    losses = measure_auto(tables, "test_loss")
+    assert losses[5] < 2 * losses[:5].max()
+
+
+def test_sites_that_each_have_a_true_column_of_their_own_keep_it_under_auto():
+    tables = [draw_separating_column(420, 0.0, seed) for seed in range(5, 9)]
+    assert (
+        measure_auto([(np.roll(x, site, axis=1), y) for site, (x, y) in enumerate(tables)], "test_error").mean() < 0.1
+    )
 
 
 @pytest.mark.parametrize("size", [1e-3, 1e-6])
