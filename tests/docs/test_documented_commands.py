@@ -40,6 +40,8 @@ ELSEWHERE = {
     "dmtl leaderboard own.py": "tests/study",
     "dmtl fetch": "a download: tests/data/test_published.py",
     "--data school": "a file in the cache: tests/data/test_published.py",
+    "dmtl report related": "the README's study: tests/docs/test_examples.py",
+    "run --data exam --algorithm auto --ranks 10": "65 tasks on ten processes: tests/mpi/test_groups.py",
     "examples/": "tests/docs/test_examples.py",
 }
 """part of a command -> why it is not run here, or where it is"""

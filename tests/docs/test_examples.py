@@ -145,6 +145,12 @@ def test_the_python_example_of_the_readme_beats_learning_alone():
     assert schools["test_rmse"].mean() < schools["alone"].mean()
 
 
+def read_readme_options(start: str) -> list[str]:
+    """Return the words that follow ``start`` in the one command of the README that begins with it."""
+    (options,) = re.findall(rf"(?m)^{re.escape(start)} (.*)", PAGES["README.md"])
+    return shlex.split(options.replace("-n ", "--ranks "))
+
+
 def read_errors(*arguments: str) -> tuple[float, float, float]:
     """Run an attacked job, and return its error, that of learning alone, and that with silent attackers."""
     done = run_command(*arguments, "--set", "twin=silent")
@@ -157,8 +163,7 @@ def read_errors(*arguments: str) -> tuple[float, float, float]:
 def test_the_effects_of_the_readme_hold_on_other_seeds(seed, tmp_path, monkeypatch):
     save_readme_files(tmp_path)
     monkeypatch.chdir(tmp_path)
-    script, *options = shlex.split(blocks(PAGES["README.md"])[0].text.replace("-n ", "--ranks "))
-    assert script == "./run_mpi.sh"
+    options = read_readme_options("./run_mpi.sh")
     screened, alone, silent = read_errors("run", *options, "--seed", str(seed))
     assert screened < alone / 2
     assert screened == pytest.approx(silent, rel=0.1)
@@ -169,6 +174,35 @@ def test_the_effects_of_the_readme_hold_on_other_seeds(seed, tmp_path, monkeypat
     assert read_errors(*flipped, "--screen", "mine.py:clip")[0] > 1.5 * read_errors(*flipped, "--screen", "auto")[0]
 
 
+def test_the_first_run_has_the_readmes_ranges_over_five_seeds(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    runs = [run_command("run", *read_readme_options("./run_mpi.sh"), "--seed", str(seed)) for seed in range(5)]
+    errors = [re.search(r"(?s)test set: (\S+).*without attack: (\S+)", run.stderr).groups() for run in runs]
+    ranges = re.search(r"(\S+) to (\S+) under attack,\sand (\S+) to (\S+) without", PAGES["README.md"]).groups()
+    extremes = np.sort(np.array(errors, float), axis=0)[[0, -1]].T.ravel()
+    np.testing.assert_allclose(extremes, np.array(ranges, float), atol=0.003)
+
+
+def test_the_readmes_study_of_related_tasks_converges_and_gains_what_it_says(tmp_path, monkeypatch):
+    save_readme_files(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    options = read_readme_options("dmtl study examples/related.toml")
+    table = run_command("study", "examples/related.toml", *options, "--jobs", "1").stdout
+    alone, together = map(float, re.search(r"error from (\S+) to about (\S+)", PAGES["README.md"]).groups())
+    assert [*map(float, re.findall(r"([\d.]+)\*? \[", table))] == pytest.approx([together] * 6, abs=0.03)
+    assert float(re.search(r"(?m)^alone +(\S+)", table)[1]) == pytest.approx(alone, abs=0.005)
+    assert "(u)" not in table
+    assert run_command("report", *read_readme_options("dmtl report")).code == 0
+    assert Path("related/convergence.png").exists()
+
+
+def test_the_readmes_screen_meets_the_standard_attacks(tmp_path, monkeypatch):
+    save_readme_files(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    options = *read_readme_options("dmtl study examples/digits.toml"), "--seeds", "1", "--rounds", "3", "--jobs", "1"
+    assert re.search(r"(?s)worst attack.*mine.py:clip", run_command("study", "examples/digits.toml", *options).stdout)
+
+
 def test_the_readme_has_at_most_1250_words():
     assert len((ROOT / "README.md").read_text("utf-8").split()) <= 1250
 
@@ -177,11 +211,9 @@ def test_the_files_that_the_commands_of_the_readme_name_exist(tmp_path, monkeypa
     save_readme_files(tmp_path)
     monkeypatch.chdir(tmp_path)
     commands = "".join(block.text for block in blocks(PAGES["README.md"]) if not block.kind)
-    paths = re.findall(r"[\w.]*/[\w./]+|\w+\.[a-z]+", commands.replace(".venv/bin/activate", ""))
+    paths = re.findall(r"[\w.]*/[\w./]+|\w+\.[a-z]+", commands)
     assert {"./run_mpi.sh", "mine.py"} < set(paths)
     assert [path for path in paths if not Path(path).exists()] == []
-    (fit,) = re.findall(r"(?m)^dmtl (fit .*)", commands)
-    assert "95 % low" in run_command(*shlex.split(fit)).stdout
 
 
 def test_the_training_loop_of_the_readme_makes_the_calls_of_its_tutorial():

@@ -35,7 +35,9 @@ def faults(path: Path, folder: Path, installed: Path) -> Iterator[str]:
     commands = []
     for index, block in enumerate(blocks(page)):
         if block.kind != "python":
-            commands += re.findall(r"^(?:dmtl|\./run_mpi\.sh) .*", block.text.replace("\\\n", ""), re.MULTILINE)
+            commands += re.findall(
+                r"^(?:dmtl|mpirun|\./run_mpi\.sh) [^|\n]*", block.text.replace("\\\n", ""), re.MULTILINE
+            )
         elif "import dmtl" in block.text:  # the others are parts of a reader's program
             (folder / f"block{index}.py").write_text(block.text, "utf-8")
             commands.append(f"python block{index}.py")
