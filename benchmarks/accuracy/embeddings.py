@@ -5,7 +5,8 @@
 Each npz file in FOLDER has the arrays `x` (rows, features) and `y` (classes). If it has an array `task` with at least
 eight values, these are the sites. Otherwise its rows are divided at random among fifteen sites. A site has six
 neighbours and up to 200 test rows. A run such as `auto/forge` has a Byzantine fifth, and the other sites are always the
-ones that are scored. `pooled` is scikit-learn's cross-validated logistic regression on all training rows.
+ones that are scored. `pooled` is scikit-learn's cross-validated logistic regression on all training rows, and
+`scikit-learn` fits each site alone, with the strength that is best on the test rows. The gain lies between the two.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from sklearn.linear_model import LogisticRegressionCV
+from sklearn.linear_model import LogisticRegression, LogisticRegressionCV
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
@@ -26,11 +27,13 @@ import dmtl
 from benchmarks.harness import parser, table
 
 TEST_ROWS = 200
+STRENGTHS = np.geomspace(0.1, 1000, 5)
 METHODS: dict[str, dict[str, Any]] = {
     "alone": {"algorithm": "local:best=true"},
     "auto": {"algorithm": "auto"},
     "gossip": {"algorithm": "laplacian:strength=auto", "screen": "auto"},
     "empirical-bayes": {"algorithm": "empirical-bayes"},
+    "empirical-bayes:directions=0": {"algorithm": "empirical-bayes:directions=0"},
 }
 
 
@@ -48,14 +51,22 @@ def draw_sites(path: Path, training_rows: int, seed: int) -> dict[str, np.ndarra
     return {"x": arrays["x"][rows].astype(float), "y": y[rows], "task": sites[rows], "test": is_test}
 
 
-def score_pooled(x: np.ndarray, y: np.ndarray, task: np.ndarray, test: np.ndarray) -> np.ndarray:
-    """Return each site's error rate and log loss under one model for all rows."""
+def score_model(model: Any, x: np.ndarray, y: np.ndarray) -> tuple[float, float]:
+    """Return the error rate and the log loss of a classifier. A class that it has not seen gets a small probability."""
+    probabilities = (model.predict_proba(x) * (model.classes_ == y[:, None])).sum(axis=1)
+    return np.mean(model.predict(x) != y), -np.log(np.maximum(probabilities, 1e-4)).mean()
+
+
+def score_baseline(is_pooled: bool, x: np.ndarray, y: np.ndarray, task: np.ndarray, test: np.ndarray) -> np.ndarray:
+    """Return each site's error rate and log loss under scikit-learn's model of all rows, or of its own."""
     x = (x - x[~test].mean(axis=0)) / np.sqrt(x[~test].var(axis=0).sum())
-    model = LogisticRegressionCV(Cs=np.geomspace(0.1, 1000, 5), cv=3, scoring="neg_log_loss").fit(x[~test], y[~test])
-    is_true_class = model.classes_ == y[test, None]
-    probabilities = (model.predict_proba(x[test]) * is_true_class).sum(axis=1)
-    losses = model.predict(x[test]) != y[test], -np.log(np.maximum(probabilities, 1e-12))
-    return np.column_stack([np.bincount(task[test], loss) / np.bincount(task[test]) for loss in losses])
+    splits = [((task == site) & ~test, (task == site) & test) for site in np.unique(task)]
+    if is_pooled:
+        model = LogisticRegressionCV(Cs=STRENGTHS, cv=3, scoring="neg_log_loss").fit(x[~test], y[~test])
+        return np.array([score_model(model, x[new], y[new]) for _, new in splits])
+    models = [LogisticRegression(C=strength) for strength in STRENGTHS]
+    scores = [[score_model(model.fit(x[old], y[old]), x[new], y[new]) for old, new in splits] for model in models]
+    return min(np.array(scores), key=lambda site_scores: site_scores[:, 0].mean())
 
 
 def measure_run(sites: dict[str, np.ndarray], run: str, seed: int) -> tuple[float, float, float]:
@@ -64,8 +75,8 @@ def measure_run(sites: dict[str, np.ndarray], run: str, seed: int) -> tuple[floa
     attackers = sorted(np.random.default_rng(seed).permutation(site_count)[: site_count // 5].tolist())
     method, _, attack = run.partition("/")
     start = time.process_time()
-    if method == "pooled":
-        scores = score_pooled(**sites)
+    if method not in METHODS:
+        scores = score_baseline(method == "pooled", **sites)
     else:
         settings = METHODS[method] | ({"byzantine": attackers, "attack": attack} if attack else {})
         with tempfile.TemporaryDirectory() as folder:
@@ -95,14 +106,17 @@ def main() -> None:
         draws = {seed: draw_sites(path, options.rows, seed) for seed in options.seeds}
         results = {
             run: np.array([measure_run(sites, run, seed) for seed, sites in draws.items()]).T
-            for run in ("alone", "pooled", *options.runs)
+            for run in ("scikit-learn", "pooled", "alone", *options.runs)
         }
-        alone_error = results["alone"][0].mean()
+        local_errors = results["scikit-learn"][0]
+        pooled_gains = local_errors - results["pooled"][0]
         for run, (errors, losses, seconds) in results.items():
-            kept_gain = (alone_error - errors.mean()) / (alone_error - results["pooled"][0].mean())
-            cells = f"{errors.mean():.3f}", f"{kept_gain:.0%}", f"{losses.max():.2f}", f"{seconds.mean():.0f}"
-            rows.append([path.stem, run, *cells])
-    print(table(["file", "run", "error rate", "gain kept", "worst log loss", "processor seconds"], rows))
+            gains = local_errors - errors
+            shares = f"{gains.sum() / pooled_gains.sum():.0%}", f"{min(gains / pooled_gains):.0%}"
+            rows.append(
+                [path.stem, run, f"{errors.mean():.3f}", *shares, f"{losses.max():.2f}", f"{seconds.mean():.0f}"]
+            )
+    print(table(["file", "run", "error rate", "gain kept", "worst draw", "worst log loss", "processor seconds"], rows))
 
 
 if __name__ == "__main__":
