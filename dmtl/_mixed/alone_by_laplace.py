@@ -102,7 +102,7 @@ def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[tupl
     dof = np.full(len(targets), len(x) - 1.0)
     sparse_models = select_forward(products, (targets * weights) @ x, targets**2 @ weights, dof)
     if (is_likelier := sparse_models.log_evidence > 0).any():
-        yield sparse_models.selected[is_likelier].any(axis=0), sparse_models.log_evidence[is_likelier].sum()
+        yield np.logical_or.reduce(sparse_models.selected[is_likelier]), sparse_models.log_evidence[is_likelier].sum()
 
 
 def _fit_columns(rows: Observations, common_ridge: Alone, scales: Vec, is_selected: Mask, design: Design) -> Alone:

@@ -33,7 +33,7 @@ __all__ = ["decide_rho"]
 _MAX_CURVATURE = 1.75
 """The upper end of the range of h, in mean eigenvalues."""
 _MIN_CROSSINGS = 10
-"""A larger rho slows the first rounds down. It pays only if a run has this many times 1 / sqrt(g) rounds."""
+"""A run of fewer rounds than this over sqrt(g) keeps the default, since the fastest rho may start more slowly."""
 _RIDGE = 0.03
 """The curvature is measured at the local model with this further ridge, relative to L."""
 
@@ -61,9 +61,10 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     if low <= (default := default or DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
         return plan
     value = float(f"{np.clip(default, low, high):.2g}")  # The last digits differ between machines.
-    if 0 < log.request.rounds * sqrt(gap) < _MIN_CROSSINGS:
-        value = min(value, float(default))  # It is recorded, so that the run keeps it if it is resumed for longer.
     reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."
+    if 0 < log.request.rounds * sqrt(gap) < _MIN_CROSSINGS:
+        value = float(default)  # It is recorded, so that the run keeps it if it is resumed for longer.
+        reason = f"{name!r} keeps {setting}={value:g}, because the run is too short to converge on this graph."
     log, method = log.change_method(plan.method, [Decision(METHOD_PREFIX + setting, value, reason)])
     log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
     return apply_decisions(plan, log, method=method, algorithm=bind_and_wrap(method, log.config, plan.info))

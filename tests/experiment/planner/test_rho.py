@@ -57,9 +57,9 @@ def test_uneven_curvatures_keep_rho_lower_on_a_long_ring():
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("method", ["pdmm", "dadmm"])
-def test_rho_is_not_raised_for_a_short_run_nor_when_that_is_resumed(method):
-    settings = {"ranks": 24, "algorithm": method, "data": "synthetic:features=5,clusters=1", "rounds": 20}
+@pytest.mark.parametrize(("method", "data"), [("pdmm", "synthetic"), ("dadmm", "synthetic"), ("dadmm", "digits")])
+def test_a_short_run_keeps_the_declared_rho_also_when_it_is_resumed(method, data):
+    settings = {"ranks": 24, "algorithm": method, "data": data, "rounds": 5}
     former = dmtl.simulate("ring", **settings, format=18)
     np.testing.assert_allclose(dmtl.simulate("ring", **settings).models, former.models)
     first = dmtl.plan(parse_config(settings))
