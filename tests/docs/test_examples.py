@@ -188,7 +188,7 @@ def test_the_readmes_study_of_related_tasks_converges_and_gains_what_it_says(tmp
     monkeypatch.chdir(tmp_path)
     options = read_readme_options("dmtl study examples/related.toml")
     table = run_command("study", "examples/related.toml", *options, "--jobs", "1").stdout
-    alone, together = map(float, re.search(r"error from (\S+) to about (\S+)", PAGES["README.md"]).groups())
+    alone, together = map(float, re.search(r"error from (\S+) alone to about ([\d.]+)", PAGES["README.md"]).groups())
     assert [*map(float, re.findall(r"([\d.]+)\*? \[", table))] == pytest.approx([together] * 6, abs=0.03)
     assert float(re.search(r"(?m)^alone +(\S+)", table)[1]) == pytest.approx(alone, abs=0.005)
     assert "(u)" not in table
