@@ -167,7 +167,8 @@ def _make_plan(
 
         run = check_privacy(run)
     run = decide_exact_local(run, log, facts, draft.plan_method)
-    if run.config.algorithm["name"] in ("pdmm", "dadmm", "network-lasso"):
+    primal_dual_classes = "one_model.pdmm:PDMM", "one_model.dadmm:DADMM", "coupled.network_lasso:NetworkLasso"
+    if any(is_instance_of(run.method, f"dmtl.algorithms.{path}") for path in primal_dual_classes):
         from dmtl.experiment._planner.rho import decide_rho  # Other runs need not load it.
 
         run = decide_rho(run, facts)

@@ -40,8 +40,12 @@ _RIDGE = 0.03
 
 def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     """Return the plan with a penalty parameter that suits its graph and losses, if it is unstated. It is collective."""
-    name = plan.config.algorithm["name"]
+    parent = next(base for base in type(plan.method).__mro__ if base.__module__.startswith("dmtl."))
+    name = describe_as_spec("algorithm", parent())["name"]
     setting = "sigma" if name == "network-lasso" else "rho"
+    members = setting, "bind", "init", "send", "step"
+    if any(getattr(type(plan.method), member, None) is not getattr(parent, member, None) for member in members):
+        return plan  # This subclass has a default or steps of its own.
     log = get_decision_log(plan)
     default = getattr(plan.method, setting)
     # An object such as PDMM(rho=1.0) states the value too, and only its identity tells it from the default.
@@ -64,7 +68,7 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."
     if 0 < log.request.rounds * sqrt(gap) < _MIN_CROSSINGS:
         value = float(default)  # It is recorded, so that the run keeps it if it is resumed for longer.
-        reason = f"{name!r} keeps {setting}={value:g}, because the run is too short to converge on this graph."
+        reason = f"{name!r} keeps {setting}={value:g}, because the run has few rounds for this graph."
     log, method = log.change_method(plan.method, [Decision(METHOD_PREFIX + setting, value, reason)])
     log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
     return apply_decisions(plan, log, method=method, algorithm=bind_and_wrap(method, log.config, plan.info))

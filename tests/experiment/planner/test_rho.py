@@ -98,6 +98,18 @@ def test_a_stated_value_stays_and_so_does_one_on_which_the_result_could_depend(s
     assert getattr(method, setting) == getattr(type(method)(), setting)
 
 
+def test_a_subclass_gets_the_chosen_value_unless_it_has_its_own_steps():
+    class Empty(PDMM):
+        pass
+
+    class Stepping(PDMM):
+        def step(self, *arguments):
+            return super().step(*arguments)
+
+    assert plan_method(algorithm=Empty()).rho == plan_method().rho
+    assert plan_method(algorithm=Stepping()).rho == 1
+
+
 def test_an_object_without_a_stated_value_gets_the_chosen_one():
     assert plan_method(algorithm=PDMM()) == plan_method() != PDMM()
 
