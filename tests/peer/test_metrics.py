@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.peer._exchange.channels import TensorChannel
 
 VALUES = np.array([0.92, 0.90, 0.55, 0.60, 0.58, 0.88, 0.3, 0.7])
 ROWS = np.array([2000, 100, 80, 120, 100, 60, 1, 7])
@@ -97,6 +98,17 @@ def test_without_one_value_each_rank_gets_the_mean_of_its_neighbours_and_a_warni
     results, texts = spawn_and_record(evaluate)
     np.testing.assert_allclose(results[1:], [VALUES[max(rank - 1, 1) : rank + 2].mean() for rank in range(1, 8)])
     assert len(texts) == 8 - is_absent
+
+
+def test_a_value_with_a_negative_weight_enters_no_mean_of_neighbours(monkeypatch):
+    swap_vector = TensorChannel.swap_vector
+
+    def swap_falsely(channel, vector, edges):
+        return swap_vector(channel, vector if channel.view.rank else np.array([5.0, -1000.0]), edges)
+
+    monkeypatch.setattr(TensorChannel, "swap_vector", swap_falsely)
+    results, _ = spawn_and_record(lambda peer: peer.average(VALUES[peer.rank], kind="metric"), topology="complete")
+    np.testing.assert_allclose(results[1:], VALUES[1:].mean())
 
 
 def test_a_site_that_has_finished_passes_on_the_values_of_the_others():
