@@ -216,6 +216,15 @@ def test_a_common_version_is_refused_only_if_the_last_checkpoint_is_asked_for(tm
         with_lightning(tmp_path, "average", lambda rank: "last", **settings)
 
 
+@pytest.mark.filterwarnings("ignore:.*there is no last checkpoint")
+def test_sites_with_their_own_dirpath_keep_their_logs_apart_if_the_last_checkpoint_is_asked_for(tmp_path):
+    settings = {"saver": lambda rank: {"save_last": True, "dirpath": tmp_path / f"site{rank}"}, "max_steps": 1}
+    with_lightning(
+        tmp_path, "average", lambda rank: "last", version=lambda rank: "first", log_every_n_steps=1, **settings
+    )
+    assert len([*tmp_path.glob("rank-*/*/first/metrics.csv")]) == 3
+
+
 @pytest.mark.filterwarnings("ignore:.*exists and is not empty", "ignore:.*there is no last checkpoint")
 def test_a_second_start_with_a_common_numbered_version_says_that_it_starts_afresh(tmp_path):
     settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: 0, "max_steps": 5}
