@@ -66,6 +66,22 @@ def test_a_short_run_keeps_the_declared_rho_also_when_it_is_resumed(method, data
     assert dmtl.plan(parse_config(tomllib.loads(to_toml(first.config)) | {"rounds": 500})).method == first.method
 
 
+def choose_rho(folder, factors):
+    """Return rho for 16 ranks without a ridge, if the three features of the first are multiplied by ``factors``."""
+    x, y = np.split(np.random.default_rng(0).normal(size=(480, 4)), [3], axis=1)
+    x[:30] *= factors
+    np.savez(folder / "rows.npz", x=x, y=y[:, 0], task=np.arange(480) // 30)
+    return plan_method(data=str(folder / "rows.npz"), task="least-squares:l2=0", standardise="none").rho
+
+
+def test_one_steep_loss_does_not_set_rho_for_all(tmp_path):
+    assert choose_rho(tmp_path, 100) == choose_rho(tmp_path, 3) < 0.5
+
+
+def test_one_loss_without_strong_convexity_keeps_the_declared_rho(tmp_path):
+    assert choose_rho(tmp_path, [1, 1, 0]) == 1 > choose_rho(tmp_path, 1)
+
+
 def test_sigma_is_never_raised():
     assert plan_method(topology="ring", algorithm="network-lasso").sigma == 0.3
 
