@@ -63,6 +63,17 @@ def test_doubt_about_a_column_leaves_a_rare_class_rare():
     assert measure_alone(x, y, "logistic")["test_loss"] < -0.1 * np.log(0.1) - 0.9 * np.log(0.9)
 
 
+def test_doubt_about_a_column_does_not_shrink_the_log_rates_of_counts(monkeypatch):
+    rng = np.random.default_rng(3)
+    x = rng.normal(size=(420, 200))
+    y = rng.poisson(np.exp(1.5 * x[:, 0] - 1)).astype(float)
+    tasks = build([Dataset(x[:20], y[:20], x[:0], y[:0], x[20:], y[20:], 0)] * 2, "poisson")
+    (model,) = fit_baseline_models(tasks[:1])
+    assert np.abs(model[:-1]).argmax() == 0
+    monkeypatch.setattr(alone_by_laplace, "MANY_PARAMETERS", np.inf)
+    np.testing.assert_allclose(fit_baseline_models(tasks[1:])[0], model)
+
+
 def measure_auto(tables, metric):
     """Return each site's metric after they have learnt together from the first 20 rows."""
     tasks = [(x[:20], y[:20], x[20:], y[20:]) for x, y in tables]
