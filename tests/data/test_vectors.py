@@ -102,6 +102,16 @@ def test_a_model_refuses_the_vectors_of_another_encoder(model, length):
         model.predict(ROWS.assign(e=[np.ones(length)] * 60))
 
 
+@pytest.mark.parametrize(("variable", "size"), [("DMTL_MAX_BYTES", 8 * X.size), ("DMTL_MAX_COLUMNS", 3)])
+def test_the_limits_hold_for_the_columns_that_vectors_become(variable, size, monkeypatch):
+    rows = pandas.DataFrame({"e": [X[0]] + [None] * 59})  # A missing vector takes as much memory as any other.
+    monkeypatch.setenv(variable, str(size))
+    assert list(frame_table("X", rows, OPTIONS).columns) == NAMES
+    monkeypatch.setenv(variable, str(size - 1))
+    with pytest.raises(ConfigError, match=variable):
+        frame_table("X", rows, OPTIONS)
+
+
 def test_a_missing_vector_is_missing_in_each_position(model):
     expected = model.predict(SPREAD[:1].assign(**dict.fromkeys(NAMES, np.nan)))
     assert np.array_equal(model.predict(replace_cell(0, None)[:1]), expected)
