@@ -53,6 +53,16 @@ def test_only_new_runs_of_large_classifiers_that_trust_the_majority_gossip(setti
     assert bool(dmtl.plan(dmtl.load(DIGITS | {"algorithm": "auto"} | settings)).algorithm.gossip) == has_gossip
 
 
+def test_a_run_of_format_18_keeps_its_limit_of_4000_columns_for_gossip():
+    def has_gossip(features, **settings):
+        settings |= {"data": f"synthetic:classes=2,rows=6,features={features}", "ranks": 3, "algorithm": "auto"}
+        return bool(dmtl.plan(dmtl.load(settings)).algorithm.gossip)
+
+    assert has_gossip(4000)
+    assert has_gossip(3999, format=18)  # The intercept is a column too.
+    assert not has_gossip(4000, format=18)
+
+
 @pytest.mark.parametrize(("clusters", "signal", "bounds"), [(1, 0.3, (0.7, 1)), (4, 0.3, (0, 0.4)), (1, 0, (0, 0.05))])
 def test_gossip_counts_only_where_one_mean_explains_the_records(clusters, signal, bounds):
     judge, *others = (Judge(task, np.zeros(task.dim)) for task in draw_clusters(clusters, signal))
