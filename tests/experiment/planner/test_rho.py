@@ -126,6 +126,13 @@ def test_a_subclass_gets_the_chosen_value_unless_it_has_its_own_steps():
     assert plan_method(algorithm=Stepping()).rho == 1
 
 
+def test_a_subclass_that_accepts_stale_messages_keeps_the_declared_rho_where_they_occur():
+    class Patient(PDMM):
+        needs = PDMM().needs & ~dmtl.Needs.FRESH
+
+    assert plan_method(algorithm=Patient(), link="age=2").rho == 1 != plan_method(algorithm=Patient()).rho
+
+
 def test_an_object_without_a_stated_value_gets_the_chosen_one():
     assert plan_method(algorithm=PDMM()) == plan_method() != PDMM()
 
