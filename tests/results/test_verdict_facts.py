@@ -94,6 +94,15 @@ def test_beside_an_honest_twin_the_error_and_the_use_of_messages_decide(weight, 
     assert defence.rejected == (weight == 0 and not facts.keys() & {"has_few_logs", "is_relayed"})
 
 
+@pytest.mark.parametrize("errors", [(1.5, 1.5, 1.5), (3.5, 1.0, 1.0)])
+def test_a_powerless_attack_is_harmful_also_if_its_harm_does_not_double_the_mean_error(errors):
+    influences = [Influence(0.5, "test_rmse", error, 1.0, 0.01, 100, twin="honest") for error in errors]
+    ranks = [RankWeight(rank, "", False, 1.0, "", influence) for rank, influence in enumerate(influences)]
+    threat = Threat("push", "", "it is silence", "a bound", False, {rank: [3] for rank in range(3)})
+    defence = judge_attack(threat, "median", (*ranks, RankWeight(3, "", True, 0.5, "")), {}, {})
+    assert (defence.verdict, defence.harm) == ("harmful", "harmful")
+
+
 @pytest.mark.parametrize("powerless", ["", "it is silence"])
 def test_an_error_rate_that_doubles_on_few_rows_is_said_to_have_doubled(powerless):
     influence = Influence(0.5, "test_loss", 1.0, 1.0, 0.1, 30, (2 / 30, 1 / 30), twin="honest")
