@@ -12,7 +12,13 @@ pytestmark = pytest.mark.filterwarnings("ignore")
 
 @pytest.mark.parametrize(
     ("method", "rounds", "tolerance"),
-    [("pdmm", 20, 0.5), ("pdmm:rho=30", 40, 0.5), ("pdmm:cap=0.1", 200, 0.01), ("mocha", 100, 0.01)],
+    [
+        ("pdmm", 20, 0.5),
+        ("pdmm:rho=30", 40, 0.5),
+        ("pdmm:cap=0.1", 200, 0.01),
+        ("mocha", 100, 0.01),
+        ("mocha:cap=0.01", 20, 0.05),
+    ],
 )
 def test_the_curve_ends_at_the_distance_between_neighbouring_models(method, rounds, tolerance, tmp_path):
     result = dmtl.simulate("ring", "synthetic", method, ranks=8, rounds=rounds, out=tmp_path / "run", baseline=False)
