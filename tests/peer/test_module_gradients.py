@@ -222,6 +222,22 @@ def test_ranks_agree_on_their_first_weights_but_keep_their_buffers(start):
     assert not texts
 
 
+def test_asynchronous_ranks_seek_no_agreement_on_their_first_weights():
+    def train():
+        with dmtl.join() as peer:
+            layers = make_layers()
+            layers[0].bias.data += 0.01 * peer.rank
+            first_weights = flatten(layers)
+            compute_loss(layers, peer.rank).backward()
+            # Only MPI ranks can be asynchronous, so the setting changes after the run has been planned.
+            peer.average(np.zeros(1))
+            peer._backend.settings = peer._backend.settings | {"transport": "async"}
+            peer.average(layers, kind="gradient")
+        return np.array_equal(flatten(layers), first_weights)
+
+    assert spawn_and_record(train, ranks=2)[0] == [True, True]
+
+
 @pytest.mark.parametrize("first_kind", ["model", "gradient"])
 def test_no_rank_takes_the_trained_weights_of_another(first_kind):
     def train():
