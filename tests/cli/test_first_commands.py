@@ -4,9 +4,11 @@ import shlex
 import tomllib
 from pathlib import Path
 
+import click
 import numpy as np
 import pytest
 
+from dmtl.cli.options import Sectioned
 from tests.support.commands import dmtl
 
 
@@ -83,6 +85,17 @@ def test_a_near_miss_is_refused_with_the_form_that_works(command, form):
     refused = dmtl(*command.split())
     assert refused.code == 2
     assert form in refused.stderr
+
+
+def test_a_command_advises_no_option_that_it_lacks():
+    def refuse(*flags):
+        command = Sectioned("guessed", params=[click.Option([flag]) for flag in flags])
+        with pytest.raises(click.NoSuchOption) as refusal:
+            command.make_context("guessed", ["--async"])
+        return refusal.value.message
+
+    assert "--transport async" in refuse("--transport")
+    assert "--transport" not in refuse("--data", "--target")
 
 
 def test_an_option_that_no_run_has_is_not_sent_there():
