@@ -83,7 +83,9 @@ def call_function(adapter: Any, memory: Any, rows: Mat, /, **arguments: Any) -> 
         return function(rows.copy(), **arguments)
     if not adapter._takes_rng:  # An attack has failed earlier in this round.
         return function(rows.copy(), **arguments | {"rng": None})
-    unchanged_function = deepcopy(function)
+    unchanged_function = function
+    with suppress(Exception):  # An object may have acquired something that cannot be copied, such as an open file.
+        unchanged_function = deepcopy(function)
     unused_state = rng.bit_generator.state
     try:
         result = function(rows.copy(), **arguments)

@@ -240,6 +240,15 @@ def test_an_object_is_no_longer_copied_once_it_has_drawn_from_its_generator():
     assert counts[1] == 2 * counts[0]
 
 
+def test_an_object_with_an_unused_generator_may_acquire_what_cannot_be_copied():
+    class Median:
+        def __call__(self, rows, rng=None):
+            self.columns = (column for column in rows.T)
+            return np.array([*map(np.median, self.columns)])
+
+    np.testing.assert_array_equal(simulate(screen=Median()), simulate(screen=lambda rows: np.median(rows, axis=0)))
+
+
 def test_a_function_that_imports_pytorch_has_it_seeded_in_its_first_call(monkeypatch):
     pytest.importorskip("torch")
 
