@@ -77,6 +77,7 @@ def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
             )
     width = x.shape[1]
     if isinstance(column, str):
+        x = to_pandas(x) if hasattr(x, "column_names") else x  # The columns of an Arrow table are its data.
         if column not in x.columns:
             raise make_unknown_name_error("task column", column, [str(name) for name in x.columns])
         position = list(x.columns).index(column)

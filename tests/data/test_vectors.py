@@ -30,9 +30,14 @@ def to_polars(table):
     return pytest.importorskip("polars").from_arrow(table)
 
 
+def to_tensors():
+    return pandas.Series([*pytest.importorskip("torch").tensor(X, requires_grad=True)], dtype=object)
+
+
 FRAMES = {
     "arrays": lambda: ROWS,
     "lists": lambda: ROWS.assign(e=X.tolist()),
+    "tensors": lambda: ROWS.assign(e=to_tensors()),
     "pandas on arrow": lambda: FIXED.to_pandas(types_mapper=pandas.ArrowDtype),
     "arrow": lambda: FIXED,
     "polars list": lambda: to_polars(arrow.table(ROWS)),
@@ -64,6 +69,15 @@ def test_an_estimator_takes_a_column_of_vectors(kind):
         return dmtl.MultiTaskRegressor("local").fit(x, OTHERS.y, OTHERS.site).predict(x, OTHERS.site)
 
     assert predict(FRAMES[kind]()[["e"]]) == pytest.approx(predict(X), abs=1e-5)
+
+
+def test_an_estimator_takes_an_arrow_table_with_or_without_a_column_of_tasks():
+    def predict(x, task=None, tasks=None):
+        return dmtl.MultiTaskRegressor("local", task=task).fit(x, OTHERS.y, tasks).predict(x, tasks)
+
+    expected = predict(ROWS[["site", "e"]], "site")
+    assert np.array_equal(predict(FIXED.select(["site", "e"]), "site"), expected)
+    assert np.array_equal(predict(FIXED.select(["e"]), tasks=OTHERS.site), expected)
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "feather"])

@@ -41,7 +41,8 @@ def spread_vectors(table: Table, name: str, series: Any, length: int, origin: st
 
 
 def _convert_to_vector(cell: Any) -> Vec | None:
-    """Return a flat list or array of numbers as a vector, and any other cell as None."""
+    """Return a flat list, array or tensor of numbers as a vector, and any other cell as None."""
+    cell = cell.tolist() if hasattr(cell, "detach") else cell  # NumPy refuses some tensors of PyTorch.
     try:
         vector = np.asarray(cell, np.float64) if isinstance(cell, list | np.ndarray) else None
     except (TypeError, ValueError, OverflowError):
