@@ -32,7 +32,7 @@ def trainer_callback(
     Parameters
     ----------
     peer : Peer
-        The result of `dmtl.join`. Join before you create the ``TrainingArguments``.
+        The result of `dmtl.join`. Join after you import transformers, and before you create the ``TrainingArguments``.
     every : int, optional
         Optimiser steps between two exchanges, as for `Peer.optimizer`.
     weight : float, optional
