@@ -73,7 +73,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 19
+FORMAT = 20
 """The format that this version writes."""
 FIRST_FORMAT_WITH_JOINED_LISTS = 17
 """Before this format, the flags --drop, --categories and --set replaced the lists of a study's file."""
@@ -307,6 +307,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     17: {},
     18: {},
     19: {f"algorithm {name}": {"related": False} for name in ("auto", "median-pull")},
+    20: {},
 }
 """The value that each added setting had in all earlier formats.
 
@@ -350,5 +351,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     18: ("memory.*.vector_content", "*.record.cluster_rounds", "*.record.excess_length", "*.record.is_cluster_worse"),
     19: ("*.squared_gaps",),
+    20: (),
 }
 """The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

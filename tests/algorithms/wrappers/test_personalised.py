@@ -270,7 +270,7 @@ def test_a_run_of_format_8_with_two_classes_names_its_corrected_last_step(tmp_pa
     begun = commands.dmtl("run", *data, *settings, "--rounds", "2", "--out", str(tmp_path / "run"))
     assert begun.code == 0, begun.stderr
     stored = tmp_path / "run" / "config.toml"
-    stored.write_text(stored.read_text().replace("format = 19", f"format = {number}"))
+    stored.write_text(stored.read_text().replace("format = 20", f"format = {number}"))
     resumed = commands.dmtl("run", "--resume", str(tmp_path / "run"), "--rounds", "3")
     assert resumed.code == 0, resumed.stderr
     assert ("last step now personalises" in " ".join(resumed.stderr.split())) == is_corrected
