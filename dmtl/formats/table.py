@@ -21,6 +21,8 @@ __all__ = [
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_CHECKED_PRIVACY",
     "FIRST_FORMAT_WITH_CHOSEN_RHO",
+    "FIRST_FORMAT_WITH_CLASS_ECHO",
+    "FIRST_FORMAT_WITH_COLUMN_STEPS",
     "FIRST_FORMAT_WITH_COMMON_STEPS",
     "FIRST_FORMAT_WITH_COMPETING_GRAPHS",
     "FIRST_FORMAT_WITH_COMPLEMENTS",
@@ -39,12 +41,14 @@ __all__ = [
     "FIRST_FORMAT_WITH_KEPT_VOTES",
     "FIRST_FORMAT_WITH_LASTING_PULL",
     "FIRST_FORMAT_WITH_LEARNT_STRENGTH",
+    "FIRST_FORMAT_WITH_LIMITED_RHO",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_LIMITED_WORK",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
     "FIRST_FORMAT_WITH_MOVING_LEVELS",
     "FIRST_FORMAT_WITH_NUMBERED_LOOPS",
     "FIRST_FORMAT_WITH_ONE_BASELINE",
+    "FIRST_FORMAT_WITH_OSCILLATION_END",
     "FIRST_FORMAT_WITH_PLANNING",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_RENEWED_SCALES",
@@ -56,12 +60,15 @@ __all__ = [
     "FIRST_FORMAT_WITH_SEALED_LIES",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
+    "FIRST_FORMAT_WITH_SINGLE_RUN_CELLS",
     "FIRST_FORMAT_WITH_SORTED_ENDS",
     "FIRST_FORMAT_WITH_STATED_TARGETS",
     "FIRST_FORMAT_WITH_STREAM_LEVELS",
     "FIRST_FORMAT_WITH_SUMMARIES",
     "FIRST_FORMAT_WITH_SUPPORTED_FORCES",
     "FIRST_FORMAT_WITH_TASK_DIGESTS",
+    "FIRST_FORMAT_WITH_TEXT_VECTORS",
+    "FIRST_FORMAT_WITH_TRUE_SCALES",
     "FIRST_FORMAT_WITH_TRUST",
     "FIRST_FORMAT_WITH_TRUTH_WORDS",
     "FIRST_FORMAT_WITH_TUNING_FOLDS",
@@ -207,6 +214,20 @@ FIRST_FORMAT_WITH_CHOSEN_RHO = 19
 """Before this format, the default rho of a primal-dual method did not depend on the graph."""
 FIRST_FORMAT_WITH_EMBEDDINGS = 19
 """Before this format, ``--screen auto`` personalised at most 1,000 features, and at most 4,000 columns could gossip."""
+FIRST_FORMAT_WITH_TRUE_SCALES = 20
+"""Before this format, a simulated attacker reported false means and variances by default."""
+FIRST_FORMAT_WITH_SINGLE_RUN_CELLS = 20
+"""In the format before, a study gave all its cells the step size of its screens."""
+FIRST_FORMAT_WITH_LIMITED_RHO = 20
+"""In the format before, the chosen rho also rose on unscaled rows, and moved far in short runs."""
+FIRST_FORMAT_WITH_OSCILLATION_END = 20
+"""Before this format, a screened run whose losses oscillated took all its rounds."""
+FIRST_FORMAT_WITH_COLUMN_STEPS = 20
+"""Before this format, a column that a few rows make steep shortened the default step in all columns."""
+FIRST_FORMAT_WITH_CLASS_ECHO = 20
+"""Before this format, a classifier with strength=auto took the echo of its own moves for evidence."""
+FIRST_FORMAT_WITH_TEXT_VECTORS = 20
+"""Before this format, bracketed lists in a text file were categories, and one encoding applied to all files."""
 LAST_FORMAT_WITH_GATE = 15
 """Up to this format, ``--screen auto`` never chose 'step-clipping'."""
 
