@@ -108,7 +108,8 @@ def test_a_linear_run_says_that_the_setting_has_no_effect(caplog):
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("framework", ["lightning", "transformers"])
 def test_both_callbacks_bring_the_sites_closer(framework, tmp_path):
-    callbacks = pytest.importorskip("tests.peer.test_callbacks")
+    pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
+    from tests.peer import test_callbacks as callbacks
 
     def measure_spread(method):
         results = getattr(callbacks, f"with_{framework}")(tmp_path / str(len(method)), method)
