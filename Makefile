@@ -39,7 +39,7 @@ quick: setup
 	$(PYTEST) -q -m "not mpi and not long and not slow" $(QUICK_TESTS)
 
 test: setup
-	$(PYTEST) -m "$(TIERS)" $(if $(HALF),--half=$(HALF))
+	$(PYTEST) -m "$(TIERS)" $(if $(HALF),--half=$(HALF)) $(if $(PASSED),--passed=$(PASSED))
 
 test-long: setup
 	$(PYTEST) -m "long and not release and not slow"

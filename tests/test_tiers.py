@@ -66,6 +66,19 @@ def test_only_further_costly_cases_wait_for_a_release(tmp_path):
     assert list_tests(tmp_path, "release") == ["plain[further]"]
 
 
+def test_a_second_run_takes_the_longer_tests_and_all_that_the_first_has_skipped(tmp_path):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "pytest.ini").write_text("[pytest]\npythonpath = .\nmarkers =\n long\n quick\n release\n every_case\n")
+    (tmp_path / "tests" / "long.txt").write_text("tests/test_it.py::test_long\t1.0\n")
+    skip = "pytest.importorskip('framework')"
+    source = f"import pytest\ndef test_plain(): pass\ndef test_long(): pass\ndef test_skipped(): {skip}\n"
+    (tmp_path / "tests" / "test_it.py").write_text(source)
+    (tmp_path / "tests" / "test_module.py").write_text(f"import pytest\n{skip}\ndef test_module(): pass\n")
+    assert list_tests(tmp_path, "not long", "--passed=passed.txt") == ["plain"]
+    (tmp_path / "framework.py").touch()
+    assert list_tests(tmp_path, "not release", "--passed=passed.txt") == ["long", "skipped", "module"]
+
+
 def list_tests(folder, markers, *options):
     variables = {"PYTHONPATH": str(Path(__file__).parent / "support"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-p", "tiers", "--verbose", "-m", markers, *options]

@@ -32,8 +32,8 @@ jobs:
       - run: echo "WEEK=$(date +%G-%V)" >> "$GITHUB_ENV" # so that new releases of the dependencies are tested
       - uses: actions/cache@v4
         with:
-          path: .venv
-          key: venv-${{ github.job }}-${{ matrix.python }}-${{ env.WEEK }}-${{ hashFiles('pyproject.toml', '.ci/run') }}
+          path: ~/.cache/pip # and not .venv, because the first tests run without the frameworks
+          key: pip-${{ matrix.python }}-${{ env.WEEK }}-${{ hashFiles('pyproject.toml', '.ci/run') }}
       - uses: actions/cache@v4
         if: matrix.part == 'short'
         with:

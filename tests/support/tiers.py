@@ -11,7 +11,8 @@ The list also has the processor seconds of its tests, so that the files with the
 ``pytest --store-durations`` adds what it measures to build/durations.json, and ``python -m tests.support.tiers`` renews
 the list from that file, which must then cover all tests that are not slow. A test keeps its stored time unless that has
 doubled or halved, so that noise moves no test into CI or out of it. ``pytest --half 1`` and ``--half 2`` divide the
-files between two machines by these times.
+files between two machines by these times. ``pytest --passed FILE`` leaves out the tests that the file lists, and adds
+those that pass. So CI runs only the remaining tests after it has installed the frameworks.
 """
 
 from __future__ import annotations
@@ -40,11 +41,14 @@ SLOW_TIMEOUT = 3600
 def pytest_addoption(parser):
     parser.addoption("--store-durations", action="store_true", help="add the tests' times to build/durations.json")
     parser.addoption("--half", type=int, choices=(1, 2), help="run one of two sets of files that take equally long")
+    parser.addoption("--passed", type=Path, help="leave out the tests that this file lists, and add those that pass")
 
 
 def pytest_configure(config):
     if config.getoption("--store-durations") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Durations(config.rootpath))
+    if path := config.getoption("--passed"):
+        config.pluginmanager.register(PassedTests(path))
 
 
 def read_long_tests(root: Path) -> dict[str, float]:
@@ -165,6 +169,26 @@ class Durations:
     def pytest_sessionfinish(self):
         self.path.parent.mkdir(exist_ok=True)
         self.path.write_text(json.dumps(self.seconds), "utf-8")
+
+
+class PassedTests:
+    """Leaves out the tests that have passed in earlier runs, and records those that pass in this one."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.names = set(path.read_text("utf-8").splitlines() if path.exists() else [])
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_collection_modifyitems(self, items):
+        items[:] = [item for item in items if item.nodeid not in self.names]
+
+    def pytest_runtest_logreport(self, report):
+        if report.when == "call" and report.passed:
+            self.names.add(report.nodeid)
+
+    def pytest_sessionfinish(self, session):
+        if not hasattr(session.config, "workerinput"):
+            self.path.write_text("".join(f"{name}\n" for name in sorted(self.names)), "utf-8")
 
 
 if __name__ == "__main__":
