@@ -26,7 +26,7 @@ from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.solvers import count_stream_rows
-from dmtl.formats.table import FIRST_FORMAT_WITH_ONE_BASELINE
+from dmtl.formats.table import FIRST_FORMAT_WITH_ONE_BASELINE, FIRST_FORMAT_WITH_TRUE_SCALES
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask
 
@@ -61,7 +61,7 @@ def plan_local(local: Local, draft: Draft) -> Plan:
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
         return draft._replace(settings=draft.settings.record(changes)).assemble(method)
     config = draft.config
-    if local.best and config.byzantine and get_true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
+    if local.best and FIRST_FORMAT_WITH_ONE_BASELINE <= get_true_format(config) < FIRST_FORMAT_WITH_TRUE_SCALES:
         is_unstated = draft.settings.find_stated_value("truthful_scales") is None
         if is_unstated and any(group.attack for group in config.byzantine):
             log = draft.settings.decide("truthful_scales", True, "no attacker may distort learning alone.")

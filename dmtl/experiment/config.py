@@ -31,7 +31,12 @@ from dmtl.formats.settings import (
     is_dump,
     strip_added_settings,
 )
-from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_TWIN, FIRST_FORMAT_WITH_SORTED_ENDS, FORMAT
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_HONEST_TWIN,
+    FIRST_FORMAT_WITH_SORTED_ENDS,
+    FIRST_FORMAT_WITH_TRUE_SCALES,
+    FORMAT,
+)
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MAX_RANKS
 
@@ -76,6 +81,16 @@ _NON_NEGATIVE_KEYS = (
 def _make_component_field(key: str) -> Any:
     """Return a struct field whose default is the spec of the default component for the setting ``key``."""
     return msgspec.field(default_factory=lambda: {"name": DEFAULTS[key]})
+
+
+class _Unstated:
+    """The default of ``truthful_scales``, which ``Config`` replaces at once by a truth value."""
+
+    def __repr__(self) -> str:
+        return "False"  # This is the value of a ``Config()``, which has no attackers.
+
+
+_UNSTATED: Any = _Unstated()
 
 
 class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
@@ -153,9 +168,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     held_out : float, default=0.0
         The fraction of the training groups that is held out for validation. With 0, tuning and screens that validate
         models hold out a default fraction.
-    standardise : {"auto", "common", "own", "none"}, default="auto"
+    standardise : {"auto", "common", "pooled", "own", "none"}, default="auto"
         Whether features are standardised with one scale for all ranks, with each rank's own, or not at all. ``"auto"``
-        means ``"own"`` for the method ``local`` and ``"common"`` for all others.
+        means ``"own"`` for the method ``local`` and ``"common"`` for all others. ``"pooled"`` takes the mean and the
+        deviation of all training rows, and so trusts every rank.
     shift : component, optional
         An artificial covariate shift between ranks.
     features : component, optional
@@ -281,9 +297,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     test_set : {"own", "common"}, default="own"
         Whether each rank's model is scored on its own test rows, or on those of all ranks together. The latter is the
         global test error of papers on decentralised learning.
-    truthful_scales : bool, default=False
-        Whether attackers describe their rows truthfully when ranks agree on a common scale. By default they claim the
-        most extreme numbers. A study whose cells have different attackers turns it on, so that all share one scale.
+    truthful_scales : bool, optional
+        Whether attackers report the true means and variances of their rows when ranks agree on a common scale. It is
+        true by default if there are attackers. With False, as in runs up to release 0.19.0, they claim extreme numbers.
     curve_rows : int, default=0
         The size of each rank's samples of rows, on which a neural network is scored before the last round. With 0, all
         rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
@@ -330,7 +346,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     tasks: str = ""
     test: float = 0.3
     held_out: float = 0.0
-    standardise: Literal["auto", "common", "own", "none"] = "auto"
+    standardise: Literal["auto", "common", "pooled", "own", "none"] = "auto"
     shift: Spec | None = None
     features: Spec | None = None
     stream: int = 0
@@ -383,7 +399,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     tune_folds: int | None = None
     inactive_links: Literal["ignored", "missing"] = "ignored"
     test_set: Literal["own", "common"] = "own"
-    truthful_scales: bool = False
+    truthful_scales: bool = _UNSTATED
     curve_rows: int = 0
     strict_scales: bool = True
     rank_order: Literal["auto", "tasks", "nodes", "former"] = "auto"
@@ -397,6 +413,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
             if key == "byzantine":
                 value = [_parse_group(index, group) for index, group in enumerate(value)]
             msgspec.structs.force_setattr(self, key, value)
+        if self.truthful_scales is _UNSTATED:
+            is_truthful = _has_attackers(self) and get_true_format(self) >= FIRST_FORMAT_WITH_TRUE_SCALES
+            msgspec.structs.force_setattr(self, "truthful_scales", is_truthful)
         for key in _NON_NEGATIVE_KEYS:
             if not getattr(self, key) >= 0:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It must be at least 0.")
@@ -435,6 +454,11 @@ def get_true_format(config: Config) -> int:
     return detect_format({"format": config.format, "preprocessing": config.preprocessing})
 
 
+def _has_attackers(config: Config) -> bool:
+    """Return whether a Byzantine group has an attack. One with neither attack nor poison gets the default attack."""
+    return any(group.attack or not group.poison for group in config.byzantine)
+
+
 def has_silent_twin(settings: Mapping[str, Any]) -> bool:
     """Return whether the Byzantine ranks of a run's twin are silent, and not honest. The settings may be stored."""
     return settings.get("twin") == "silent" or detect_format(settings) < FIRST_FORMAT_WITH_HONEST_TWIN
@@ -466,7 +490,8 @@ def parse_config(raw: Mapping[str, Any]) -> Config:
         settings |= NEW_SETTINGS_MARKER  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
     components = {key: settings.pop(key) for key in _COMPONENT_KEYS if key in settings}
-    return Config(**msgspec.structs.asdict(_convert_to_struct(settings, Config, "")) | components)
+    values = msgspec.structs.asdict(_convert_to_struct(settings, Config, ""))
+    return Config(**{key: values[key] for key in settings} | components)  # A default may depend on the components.
 
 
 def is_stated(config: Config, key: str) -> bool:
@@ -506,6 +531,8 @@ def to_toml(config: Config) -> str:
     settings = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
     if config.twin and config.byzantine and has_silent_twin(msgspec.structs.asdict(config)):
         settings["twin"] = "silent"  # The present format would not imply it.
+    if not (config.truthful_scales or _has_attackers(config)):
+        del settings["truthful_scales"]  # Attackers that are added to these settings later get the default.
     if not settings["planning"]:
         del settings["planning"]
     return tomli_w.dumps({key: _drop_none(value) for key, value in settings.items() if value is not None})

@@ -95,7 +95,8 @@ def _format_stated_settings(config: Config) -> str:
     from dmtl.experiment.config import is_stated, to_toml
 
     settings = tomllib.loads(to_toml(config))
-    return tomli_w.dumps({key: value for key, value in settings.items() if key == "format" or is_stated(config, key)})
+    kept_keys = [key for key in settings if key in ("format", "truthful_scales") or is_stated(config, key)]
+    return tomli_w.dumps({key: settings[key] for key in kept_keys})
 
 
 def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, events: _Events) -> Done:

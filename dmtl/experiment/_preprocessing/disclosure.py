@@ -118,7 +118,7 @@ class DisclosedRows(SplitRows):
         return int(is_training_row.sum())
 
     def is_attacker(self, rank: int) -> bool:
-        """Return whether a rank has an attack. By default such a rank reports extreme statistics before round 0."""
+        """Return whether a rank has an attack."""
         return rank in self.byzantine and self.byzantine[rank].attack is not None
 
     def _has_false_scales(self, rank: int) -> bool:
