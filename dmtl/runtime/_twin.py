@@ -15,8 +15,12 @@ number of processes, so its twin runs after the attacked run, and only the final
 
 A stopping criterion may end the twin much later than a run that an attack has stalled. An attacker learns of the end of
 the run only when its neighbours have left, and can take no rounds with them after that. So a twin in which it is honest
-*runs ahead*, with several rounds for each of the run, and only the final models are compared. Such a twin is not saved,
-and a resumed run repeats it.
+*runs ahead*, with several rounds for each of the run, and only the final models are compared.
+
+Such a twin is saved at its own round, and resumes from the latest one that all ranks have. That may be too early,
+because the run has got more rounds, or because its format did not save this twin. The twin then *catches up* before the
+run goes on. A signal interrupts that, and what the twin has reached is saved with the run. Processes notice the
+interruption in different rounds, so each saves the last multiple of ``_ROUNDS_AHEAD`` that it has passed.
 
 The twin never ends the run. A process whose twin fails leaves the twin's exchange, its neighbours notice that in their
 next round and leave too, and the verdict is unknown.
@@ -27,6 +31,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from itertools import chain
 
 import numpy as np
 
@@ -90,19 +95,26 @@ class Twin:
         self._infix = ".twin" if self._is_silent else ".honest"
         """The part of a file name that marks a saved state. Neither kind of twin must resume from the other."""
         self._first_round = round
+        self._can_resume = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
         self._runs_ahead = bool(self._plan.config.stop) and not self._is_silent
-        self._runs_in_step = not (self._runs_ahead or self._plan.method._sharing is Sharing.SEALED_SUMMARIES)
+        self._runs_in_step = self._can_resume and not self._runs_ahead
+        self._states_to_save: Sequence[NodeState] = ()
+        """The states of a twin that runs ahead, at its end or at the last multiple of ``_ROUNDS_AHEAD``."""
+        self.is_behind = False
+        """Whether a twin that runs ahead has had to stop before it has caught up."""
         self._is_running = True
         self._has_left_exchange = False
         self._finish_round: Callable[[], Sequence[NodeState]] | None = None
         """The rest of a round whose messages have been sent."""
-        is_resuming = self._runs_in_step and round > 0
         with self._leave_on_failure(is_common=True):
             with backend.open_collective() as collective:
                 self._make_nodes(collective)
-                if is_resuming:
-                    self._load_states(round)
-            if is_resuming:
+                if round and self._can_resume:
+                    checkpoints = Saved(locate_run_folder(self._plan.config), self._infix)
+                    twin_round = self._agree_on_saved_round(checkpoints, collective) if self._runs_ahead else round
+                    if twin_round:
+                        self._load_states(checkpoints, twin_round)
+            if get_round(self._states):
                 saved_models = {state.view.rank: state.model for state in self._states}
                 self._nodes[0].algorithm._resume(saved_models, backend.gather_hashes)
 
@@ -114,9 +126,16 @@ class Twin:
         self._states = start_nodes(self._nodes)
         self._shifts = Shifts(self._states)
 
-    def _load_states(self, round: int) -> None:
+    def _agree_on_saved_round(self, checkpoints: Saved, collective: Collective | None) -> int:
+        """Return the latest round that all twins have saved and may have reached, or 0. The call is collective."""
+        ranks = chain.from_iterable(self._backend.checkpoint_ranks)
+        rounds = set.intersection(*(set(checkpoints.list_rounds(rank)) for rank in ranks))
+        if collective:
+            rounds.intersection_update(*collective.ask("saved rounds of the twin", lambda: sorted(rounds), list[int]))
+        return max((round for round in rounds if round <= self._count_allowed_rounds(self._first_round)), default=0)
+
+    def _load_states(self, checkpoints: Saved, round: int) -> None:
         """Load the twin's states of ``round`` and its largest shifts so far; raise ResultsError if any is not saved."""
-        checkpoints = Saved(locate_run_folder(self._plan.config), self._infix)
         states = [state._replace(view=state.view._replace(round=round)) for state in self._states]
         for index, node in enumerate(self._nodes):
             if type(node) is _IdleNode:
@@ -128,17 +147,21 @@ class Twin:
             ]
             states[index] = checkpoints.load(node, round, self._plan)
         self._states = states
+        if self._runs_ahead:
+            self._states_to_save = states
 
     def pack(self, round: int, is_final: bool = False) -> Iterator[tuple[str, bytes]]:
-        """Yield the names and contents of the files from which the twin can resume.
+        """Yield the names and contents of the files from which the twin resumes if the run does so from ``round``.
 
-        There are none if the twin has stopped, is not at ``round``, or does not run in step with the attacked run.
+        A twin that runs in step has none if it has stopped or is not at that round.
         """
-        if not (self._is_running and self._runs_in_step and get_round(self._states) == round):
+        is_at_round = self._is_running and self._runs_in_step and get_round(self._states) == round
+        states = self._states if is_at_round else self._states_to_save
+        if not (states and self._can_resume):
             return
-        suffix = f"{self._infix}.npz" if is_final else f"{self._infix}.ckpt-{round:06d}.npz"
+        suffix = f"{self._infix}.npz" if is_final else f"{self._infix}.ckpt-{get_round(states):06d}.npz"
         shifts = np.column_stack((self._shifts.max_shifts, self._shifts.max_twin_distances))
-        for node, state, shift in zip(self._nodes, self._states, shifts, strict=True):
+        for node, state, shift in zip(self._nodes, states, shifts, strict=True):
             model = node.algorithm._shorten_final(state.model) if is_final else state.model
             if model is not None and type(node) is not _IdleNode:
                 origin = Origin(self._plan.run_identity, node.view.rank)
@@ -153,13 +176,31 @@ class Twin:
             self._backend.before_round = self._begin_round if self._runs_in_step else None
             if self._runs_ahead:
                 self._backend.watch = lambda attacked_states: self._run_ahead(get_round(attacked_states))
-                self._run_ahead(self._first_round)
+
+    def catch_up(self) -> None:
+        """Take the rounds that a twin which runs ahead lacks when the run resumes, unless a signal comes first."""
+        if not (self._is_running and self._runs_ahead):
+            return
+        last_round = self._count_allowed_rounds(self._first_round)
+        while get_round(self._states) < last_round and not has_method_terminated(self._nodes, self._states):
+            if self._backend.signal:
+                self.leave()
+            self._run_ahead(get_round(self._states) // _ROUNDS_AHEAD + 1)
+            if not self._is_running:
+                self.is_behind = True
+                return
+
+    def _count_allowed_rounds(self, round: int) -> int:
+        """Return the rounds that a twin which does not run in step gets if the attacked run ends at ``round``."""
+        return min(self._plan.config.rounds, round * (_ROUNDS_AHEAD if self._runs_ahead else 2))
 
     def _run_ahead(self, round: int) -> None:
         """Take all rounds that the twin gets if the attacked run ends at ``round``."""
         if self._is_running:
             with self._leave_on_failure():
-                self._run_until(min(self._plan.config.rounds, round * (_ROUNDS_AHEAD if self._runs_ahead else 2)))
+                self._run_until(self._count_allowed_rounds(round))
+                if self._runs_ahead:
+                    self._states_to_save = self._states
 
     def _begin_round(self) -> None:
         """Send the messages of the twin's next round."""

@@ -242,6 +242,8 @@ class Runner:
             self.evaluate(self.states)
         elif not files:
             self._track_losses(Evaluation(self.nodes, self.states))
+        if self._twin:
+            self._twin.catch_up()
 
     def _report_plan_notes(self) -> None:
         """Pass the plan's notes and warnings about the data and the settings to the observers."""
@@ -391,6 +393,8 @@ class Runner:
         """Return the reason why the run ends. Of several, a death counts first and the method's goal second."""
         if not self.backend.signal and self._deaths.has_halted(self.states):
             return "death"
+        if self.backend.signal and self._twin and self._twin.is_behind:  # A run that ended now would lack its verdict.
+            return "signal"
         if self.backend.has_terminated(self.states):
             return "goal"
         if self.round >= self.plan.config.rounds:

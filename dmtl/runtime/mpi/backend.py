@@ -413,7 +413,9 @@ class MpiBackend(Connected):
         exchange = self.exchange
         notices = self.notices
         exchange.leave()  # This comes first, because neighbours may wait for this rank's last message.
-        lost_neighbours = self._neighbours & exchange.lost.keys()
+        lost_neighbours = {
+            rank for rank, loss in exchange.lost.items() if not self._is_end_of_honest_rank(loss)
+        } & self._neighbours
         notices.publish_notice(
             Notice(Status.FINISHED_WITH_LOSS if lost_neighbours else Status.FINISHED, round), self._neighbours
         )
@@ -432,9 +434,10 @@ class MpiBackend(Connected):
         if self.plan.config.asynchronous and not lost_neighbours:
             patience = 0.0  # Others may finish long after this rank.
         if finish_together(notices, self._neighbours, patience, exchange):
-            if self.twin_exchange:
-                self.twin_exchange.close()
-            exchange.close()
+            if not self._followers:  # Nobody receives their last messages, so those requests stay open.
+                if self.twin_exchange:
+                    self.twin_exchange.close()
+                exchange.close()
             notices.close()
             return True
         has_failed = any(notice.status == Status.FAILED for notice in notices.peer_notices.values())
