@@ -53,6 +53,8 @@ __all__ = ["Result", "simulate"]
 _DEFAULTS = {"screen": "average", "weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
 """The default arguments of ``simulate``. A setting with such a value counts as unstated, so the planner may choose it.
 """
+_TASK_OPTIONS = ("twin", "truthful_scales")
+"""The options of ``dmtl run`` that ``simulate`` also takes with arrays and task objects."""
 
 
 class _DefaultName(str):
@@ -109,8 +111,8 @@ class Result:
         """The outcome of an attack, with ``verdict``, ``sentence`` and ``ranks``, or None without Byzantine ranks.
 
         If the tasks were arrays or objects, the first access repeats the run beside one in which these ranks are
-        honest. A pickle then has the verdict only if it was read before pickling. The verdict of a continued run is
-        'unknown' unless the settings decide it.
+        honest, or with ``twin="silent"`` send nothing. A pickle then has the verdict only if it was read before
+        pickling. The verdict of a continued run is 'unknown' unless the settings decide it.
         """
         judge: Callable[[], Defence] | None = vars(self).get("_judge")
         return judge() if judge else None
@@ -313,7 +315,8 @@ def simulate(
         The column of a frame or file that names the task of each row.
     **options
         With `data`, these `options` are those of ``dmtl run``, such as ``drop=["date"]``, ``partition="iid"`` or
-        ``tune=True``. The run folder is temporary unless ``out`` names one.
+        ``tune=True``. The run folder is temporary unless ``out`` names one. Arrays and task objects take only
+        ``twin`` and ``truthful_scales`` of `Config`. Give ``twin="silent"`` if you have poisoned sites yourself.
 
     Returns
     -------
@@ -407,6 +410,7 @@ def simulate(
         return _simulate_data(build_experiment_settings(data, tasks, arguments, options), curves)
     if tasks is None:
         raise ConfigError("simulate has no rows. Give data='produc', a data frame, or tasks=[(X0, y0), (X1, y1), ...].")
+    settings |= {key: value for key in _TASK_OPTIONS if (value := options.pop(key, None)) is not None}
     if extra := [*options, *(name for name, column in (("target", target), ("task", task)) if column is not None)]:
         raise ConfigError(
             f"simulate has no argument {extra[0]!r} for arrays or task objects. Leave it out, or give a data set or a "

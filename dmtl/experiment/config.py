@@ -280,7 +280,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     twin : bool or "silent", default=True
         Whether a run with an attack is also repeated with honest ranks in place of the Byzantine ones, which doubles
         the work. Without that, the harm of the attack is unknown. With ``"silent"``, as in runs up to release 0.18.0,
-        these ranks send nothing in the repetition.
+        these ranks send nothing in the repetition. Choose that if you have poisoned their rows yourself.
     baseline : bool, default=True
         Whether a run of linear tasks records in its folder the test errors of learning alone.
     personalise : bool, optional
@@ -299,7 +299,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         global test error of papers on decentralised learning.
     truthful_scales : bool, optional
         Whether attackers report the true means and variances of their rows when ranks agree on a common scale. It is
-        true by default if there are attackers. With False, as in runs up to release 0.19.0, they claim extreme numbers.
+        true by default if there are Byzantine ranks. With False, as up to release 0.19.0, they claim extreme numbers.
     curve_rows : int, default=0
         The size of each rank's samples of rows, on which a neural network is scored before the last round. With 0, all
         rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
@@ -414,7 +414,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
                 value = [_parse_group(index, group) for index, group in enumerate(value)]
             msgspec.structs.force_setattr(self, key, value)
         if self.truthful_scales is _UNSTATED:
-            is_truthful = _has_attackers(self) and get_true_format(self) >= FIRST_FORMAT_WITH_TRUE_SCALES
+            is_truthful = bool(self.byzantine) and get_true_format(self) >= FIRST_FORMAT_WITH_TRUE_SCALES
             msgspec.structs.force_setattr(self, "truthful_scales", is_truthful)
         for key in _NON_NEGATIVE_KEYS:
             if not getattr(self, key) >= 0:
@@ -452,11 +452,6 @@ def get_true_format(config: Config) -> int:
     This can differ from ``config.format``; see ``NEW_SETTINGS_MARKER``.
     """
     return detect_format({"format": config.format, "preprocessing": config.preprocessing})
-
-
-def _has_attackers(config: Config) -> bool:
-    """Return whether a Byzantine group has an attack. One with neither attack nor poison gets the default attack."""
-    return any(group.attack or not group.poison for group in config.byzantine)
 
 
 def has_silent_twin(settings: Mapping[str, Any]) -> bool:
@@ -531,7 +526,7 @@ def to_toml(config: Config) -> str:
     settings = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
     if config.twin and config.byzantine and has_silent_twin(msgspec.structs.asdict(config)):
         settings["twin"] = "silent"  # The present format would not imply it.
-    if not (config.truthful_scales or _has_attackers(config)):
+    if not (config.truthful_scales or config.byzantine):
         del settings["truthful_scales"]  # Attackers that are added to these settings later get the default.
     if not settings["planning"]:
         del settings["planning"]

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence, Sized
 from math import ceil
 
-from dmtl.algorithms.common.solvers import is_asynchronous
-from dmtl.core._decision import METHOD_PREFIX, MethodFacts
+from dmtl.algorithms.common.solvers import SOLVER, is_asynchronous
+from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
 from dmtl.core.types import Method, Needs, Screen
@@ -22,7 +22,10 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.termination import is_gap_criterion
 from dmtl.formats.table import FIRST_FORMAT_WITH_FAIR_STREAMS, FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
-__all__ = ["count_batches", "count_stream_rows", "decide_solver", "has_batches", "is_gradient_only"]
+__all__ = ["TWIN_SOLVER", "count_batches", "count_stream_rows", "decide_solver", "has_batches", "is_gradient_only"]
+
+TWIN_SOLVER = "twin.solver"
+"""The decision that is on record if the Byzantine ranks alone rule out the fast solver, and so slow down the twin."""
 
 
 def decide_solver(log: DecisionLog, method: Method, screen: Screen, facts: RunFacts) -> tuple[DecisionLog, Method]:
@@ -32,6 +35,11 @@ def decide_solver(log: DecisionLog, method: Method, screen: Screen, facts: RunFa
     asynchronous and its messages are compressed.
     """
     decisions = method._decide_settings(_describe_run(log, screen, facts))
+    if facts.network.byzantine and log.config.twin is True and _get_solver(decisions) == "gradient":
+        honest_facts = facts._replace(network=facts.network._replace(byzantine={}))
+        if _get_solver(method._decide_settings(_describe_run(log, screen, honest_facts))) == "fast":
+            reason = "the run without attack keeps solver=gradient, although an honest run would take the fast solver."
+            log = log.decide(TWIN_SOLVER, "gradient", reason, revises=True)
     # The hook ``for_links`` of a user's subclass may have chosen the same settings, without knowing the screen.
     log, method = log.change_method(method, decisions, revises=True)
     config = log.config
@@ -52,6 +60,10 @@ def decide_solver(log: DecisionLog, method: Method, screen: Screen, facts: RunFa
             f"messages, and {config.compressor['name']!r} would change them. Leave out --compress."
         )
     return log, method
+
+
+def _get_solver(decisions: Sequence[Decision]) -> str | None:
+    return {decision.setting: decision.value for decision in decisions}.get(SOLVER)
 
 
 def _describe_run(log: DecisionLog, screen: Screen, facts: RunFacts) -> MethodFacts:

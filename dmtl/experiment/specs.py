@@ -103,7 +103,7 @@ def parse_spec(text: Any, setting_name: str) -> Spec:
     ``setting_name`` is the option or key that holds the component.
     """
     if isinstance(text, Mapping) and isinstance(text.get("name"), str):
-        return text if isinstance(text, Given | Explained) else dict(text)
+        return text if isinstance(text, Given | Explained) else {key: _to_python(text[key]) for key in text}
     if not isinstance(text, str):
         raise ConfigError(f'{setting_name} is {text!r}. Write a string, or a table {{ name = "NAME", key = value }}.')
     if (
@@ -260,7 +260,14 @@ def find_builtin_method(method: Method | Spec) -> str:
 def _describe_value(value: Any) -> Any:
     """Return a setting's value, or its spec if it is itself a component."""
     kind = next((kind for base, kind in NESTED_KINDS.items() if isinstance(value, base)), "")
-    return describe_as_spec(kind, value) if kind else value
+    return describe_as_spec(kind, value) if kind else _to_python(value)
+
+
+def _to_python(value: Any) -> Any:
+    """Return a setting's value with Python's numbers in place of numpy's, which cannot be stored."""
+    if type(value) in (list, tuple):
+        return type(value)(item.item() if isinstance(item, np.generic) else item for item in value)
+    return value.item() if isinstance(value, np.generic) else value
 
 
 def make_screen(specs: list[Spec]) -> Screen:

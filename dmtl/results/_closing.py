@@ -13,7 +13,7 @@ from statistics import fmean
 
 from dmtl._inputs.kinds import drop_remedy
 from dmtl.results._advice import ATTACK_AS_CAUSE, SHORTER_STEPS, advise_on_growth, advise_on_neural_network
-from dmtl.results._defence import describe_isolated_ranks
+from dmtl.results._defence import SLOW_TWIN, describe_isolated_ranks
 from dmtl.results._defence_table import Defence, Influence, name_tasks
 from dmtl.results._harm import average_influences
 from dmtl.results._verdict import NO_MESSAGE_USED, list_influences
@@ -78,15 +78,17 @@ def _describe_twin_error(influences: Collection[Influence], defence: Defence | N
     mean = average_influences([influence.as_reported() for influence in influences])
     training_loss_text = f"mean training loss: {format_number(mean.error)}; " if mean.metric == "loss" else ""
     twin = "with the attackers silent" if defence.twin == "silent" else "without attack"
-    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}"
+    solver_text = f" ({SLOW_TWIN})" if SLOW_TWIN in defence.caveats else ""
+    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{solver_text}"
 
 
 def _describe_defence(defence: Defence) -> Iterator[str]:
-    """Yield the closing lines on an attack: the names of the attackers, and the outcome."""
+    """Yield the closing lines on an attack: the names of the attackers, the outcome and its caveats."""
     labels = {entry.rank: entry.task for entry in defence.ranks}
     if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
         yield f"attacked by {_name_attackers(attackers, labels)}"
     yield defence.outcome
+    yield from (caveat for caveat in defence.caveats if caveat != SLOW_TWIN)
 
 
 def _name_attackers(ranks: list[int], labels: dict[int, str]) -> str:

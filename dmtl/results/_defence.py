@@ -43,6 +43,7 @@ from dmtl.results.recorder import describe_defence
 
 __all__ = [
     "CUT_OFF_REASON",
+    "SLOW_TWIN",
     "Event",
     "MessageUse",
     "describe_isolated_ranks",
@@ -56,6 +57,9 @@ __all__ = [
 ]
 
 CUT_OFF_REASON = "cut off: it reaches the largest group only through Byzantine ranks"
+SLOW_TWIN = "the twin keeps a slower solver than an honest run takes"
+_USER_SOURCES = ("arrays", "file", "frame", "images", "samples", "tasks")
+"""The data sources whose rows come from the user, besides those that are named by an import path."""
 _SUMMARY_METHOD = "mixed-model"
 """The method whose weights come from its last fit, and not from the messages of all rounds."""
 _NEARLY_FULL_WEIGHT = 0.9
@@ -82,6 +86,7 @@ class Event(msgspec.Struct):
     guarantee: str = ""
     powerless: str = ""
     cut_off: bool = False
+    slow_twin: bool = False
     round: int | None = None
     trust: tuple[float | None, ...] | None = None
     status: tuple[str, ...] | None = None
@@ -337,7 +342,20 @@ def _assess_defence(
     clauses = [defence.sentence, isolation]
     if cut_off_count := sum(start.cut_off for start in starts.values()):
         clauses.append(f"the Byzantine ranks cut off {cut_off_count:,} of the honest ones")
-    return replace(defence, sentence="; ".join(filter(None, clauses)), isolation=isolation)
+    caveats = tuple(_list_twin_caveats(config, attackers[0].slow_twin) if defence.twin == "honest" else ())
+    sentence = "; ".join(filter(None, (*clauses, *caveats)))
+    return replace(defence, sentence=sentence, isolation=isolation, caveats=caveats)
+
+
+def _list_twin_caveats(config: Mapping[str, Any], is_slow: bool) -> Iterator[str]:
+    """Yield a clause for each way in which an honest twin may not be the run without attack that the user expects."""
+    if is_slow:
+        yield SLOW_TWIN
+    if not config.get("truthful_scales") and any(group.get("attack") for group in config["byzantine"]):
+        yield "the comparison includes the attackers' false scales"
+    source = config.get("data", {}).get("name", "")
+    if source in _USER_SOURCES or ":" in source:
+        yield 'the twin trains on the attackers\' rows as given; if you poisoned them, set twin="silent"'
 
 
 def _describe_isolation(logs: _Logs) -> str:
@@ -386,8 +404,9 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
     for rank, events in logs:
         if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
             continue
-        # A resumed run does not score learning alone again.
-        starts[rank] = msgspec.structs.replace(start, alone=start.alone or events[0].alone)
+        # A resumed run neither scores learning alone nor chooses its solver again.
+        first = events[0]
+        starts[rank] = msgspec.structs.replace(start, alone=start.alone or first.alone, slow_twin=first.slow_twin)
         last_round = max(last_round, *(event.round or 0 for event in events))
         if [event.event for event in events if event.event in ("start", Kind.UNASKED)][-1] == Kind.UNASKED:
             ranks_without_screening.add(rank)

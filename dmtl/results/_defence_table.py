@@ -99,6 +99,8 @@ class Defence:
     """Whether the Byzantine ranks of the twin were 'honest' or 'silent', or an empty string if none was measured."""
     rejected: bool = False
     """Whether the logs show that no message of a Byzantine rank was used, either directly or relayed."""
+    caveats: tuple[str, ...] = ()
+    """The clauses of ``sentence`` on what else the comparison with an honest twin includes, or leaves out."""
 
     def list_rows(self) -> list[tuple[str, str, str, str, str]]:
         """Return a header and a few rows: the Byzantine ranks of highest weight, and the honest ones of lowest."""

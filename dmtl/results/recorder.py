@@ -23,6 +23,7 @@ from dmtl.experiment._defence.cut_warnings import find_cut_off_ranks
 from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
+from dmtl.experiment.solvers import TWIN_SOLVER
 from dmtl.experiment.specs import describe_as_spec
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.numbers import declared_format
@@ -181,7 +182,9 @@ def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     A Byzantine rank gets the run's weakness and guarantee, and any reason why it is powerless. An honest rank that
     reaches the main group of honest ranks only through Byzantine ones is marked as cut off.
     """
-    clauses = {"weakness": str(plan.weakness), "guarantee": plan.guarantee}
+    clauses: dict[str, Any] = {"weakness": str(plan.weakness), "guarantee": plan.guarantee}
+    if any(decision.setting == TWIN_SOLVER for decision in plan.decisions):
+        clauses["slow_twin"] = True
     powerless_reasons = find_powerless_attackers(plan)
     notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
     return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off_ranks(plan)}}

@@ -41,9 +41,8 @@ def test_attackers_that_are_added_to_the_file_of_an_honest_run_report_true_scale
     assert parse_config({**tomllib.loads(to_toml(Config())), "byzantine": 1}).truthful_scales
 
 
-@pytest.mark.parametrize("settings", [{}, {"byzantine": 1, "poison": "label-flip"}])
-def test_a_run_without_attackers_keeps_its_digest(settings):
-    assert hash_config(parse_config(settings)) == hash_config(parse_config({**settings, "truthful_scales": False}))
+def test_a_run_without_byzantine_ranks_keeps_its_digest():
+    assert hash_config(Config()) == hash_config(parse_config({})) == hash_config(Config(truthful_scales=False))
 
 
 @pytest.mark.parametrize(("settings", "is_truthful"), [({"format": 19}, True), ({"truthful_scales": False}, False)])

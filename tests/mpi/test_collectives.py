@@ -65,11 +65,11 @@ def test_every_rank_learns_what_it_must(mpirun, tmp_path, launcher):
 
 @pytest.mark.parametrize(("twin", "scales"), [("silent", 1), ("true", 2)])
 def test_a_rank_sends_all_others_little_more_than_its_means_and_variances(twin, scales, mpirun, tmp_path, monkeypatch):
-    """An honest twin agrees on a scale of its own, since its attackers report their true one."""
+    """Beside false scales an honest twin agrees on a scale of its own, since its attackers report their true one."""
     monkeypatch.setenv("SENT", str(tmp_path))
     features = 20
     options = f"--data synthetic:rows=30,features={features} --standardise common --algorithm laplacian --rounds 2"
-    attack = f"--topology complete --byzantine 1 --screen auto --set twin={twin}"
+    attack = f"--topology complete --byzantine 1 --screen auto --set twin={twin} --set truthful_scales=false"
     done = mpirun(4, "-c", COUNTING, "run", *options.split(), *attack.split(), "--out", str(tmp_path / "run"))
     assert done.returncode == 0, done.stderr
     calls = [line.split() for line in (tmp_path / "sent-3").read_text().splitlines()]

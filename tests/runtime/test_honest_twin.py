@@ -13,15 +13,15 @@ RANKS = 4
 COMMON = f"--data synthetic:rows=20,features=3 --ranks {RANKS} --topology complete --eval-every 4"
 GOSSIP = "--algorithm laplacian:solver=gradient --rounds 12 --screen"
 RUNS = {
-    "false scales": (f"{GOSSIP} trimmed-mean:b=1", "--attack alie"),
-    "true scales": (f"{GOSSIP} median", "--attack sign-flip --set truthful_scales=true"),
+    "false scales": (f"{GOSSIP} trimmed-mean:b=1", "--attack alie --set truthful_scales=false"),
+    "true scales": (f"{GOSSIP} median", "--attack sign-flip"),
     "poison": ("--algorithm diffusion --rounds 12 --screen median", "--poison label-flip"),
     "silence": (f"{GOSSIP} median", "--attack silent"),
     "screen that knows the attackers": (f"{GOSSIP} self-centred-clipping:oracle=true", "--attack ipm"),
     "personalising": ("--algorithm laplacian:strength=auto --screen auto", "--attack sign-flip"),
     "summaries": ("--algorithm auto", "--attack forge"),
     "sealed": ("--algorithm empirical-bayes:sealed=true --rounds 12", "--attack forge"),
-    "dictionary": (f"{GOSSIP} median --features auto", "--attack sign-flip"),
+    "dictionary": (f"{GOSSIP} median --features auto", "--attack sign-flip --set truthful_scales=false"),
     "stop": ("--algorithm diffusion --screen median --rounds 200 --stop stalled=10", "--attack ipm"),
 }
 
