@@ -448,10 +448,12 @@ def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
         ratios += [cell.mean + side * cell.spread for cell in whole_cells for side in (-1, 1)]
         axes.axvline(1, **ALONE_LINE)
         _scale_ratios(axes, ratios, "x")
+    elif table.layout.against:
+        axes.axvline(0, color="black", linewidth=0.8)
     elif visible_means and 0 < 5 * min(visible_means) < max(visible_means):
         set_log_scale(axes, max(visible_means) / min(visible_means), "x")
         axes.set_xlim(min(visible_means) / 1.3, max(visible_means) * 1.5)
-    elif visible_means and min(visible_means) >= 0 and not table.layout.against:
+    elif visible_means and min(visible_means) >= 0:
         axes.set_xlim(left=max(0, axes.get_xlim()[0]))
     for index in range(0, len(table.rows), 2):
         axes.axhspan(index - 0.5, index + 0.5, color="0.95", zorder=0, linewidth=0)

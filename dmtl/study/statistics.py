@@ -208,6 +208,7 @@ def summarise_results(
     without a cell.
     """
     check_layout(layout, over, with_reference=any(result.alone for result in results))
+    layout = _leave_out_baseline(results, over, layout) if layout.against else layout
     partners = {
         tuple({**candidate.settings, **layout.against}.values()) for candidate in results if layout.includes(candidate)
     }
@@ -254,6 +255,26 @@ def summarise_results(
     }
     scored = count_scored_ranks(compared_results, scored_results)
     return table._replace(cells=cells, notes=notes, scored=scored, is_narrowed=scored_results != nested_results)
+
+
+def _leave_out_baseline(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Layout:
+    """Return the layout with the baseline's values filtered out of the settings that make neither rows nor columns.
+
+    A run's difference from itself is 0, and would dilute a mean or cap a worst case. Other labels can name the same
+    run, as the attack 'none' does for byzantine=0. A setting keeps its values if none would remain.
+    """
+    keys = {(run.seed, *run.settings.values()): run.key for run in results}
+    compared_labels = {
+        label
+        for run in filter(layout.includes, results)
+        if run.key != keys.get((run.seed, *{**run.settings, **layout.against}.values()))
+        for label in run.settings.items()
+    }.difference(layout.against.items())
+    where = dict(layout.where)
+    for name in over.keys() - {*layout.rows, layout.columns}:
+        values = [value for value in over[name] if (name, value) in compared_labels]
+        where |= {name: values} if 0 < len(values) < len(over[name]) else {}
+    return layout._replace(where=where)
 
 
 def choose_metrics_by_data(results: Sequence[Result], layout: Layout) -> dict[str, str]:
