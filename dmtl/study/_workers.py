@@ -10,6 +10,7 @@ from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager
 from functools import partial
 from multiprocessing import get_context
+from random import Random
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
 from time import perf_counter
 from typing import Any
@@ -21,10 +22,11 @@ from dmtl.study._single_run import (
     Run,
 )
 
-__all__ = ["compute_runs", "estimate_cost", "start_workers"]
+__all__ = ["choose_timed_runs", "compute_runs", "estimate_cost", "start_workers"]
 
 QUEUED_RUNS_PER_WORKER = 3
 """The number of runs that are submitted to each worker at a time."""
+_MAX_TIMED_RUNS = 6
 _SAFE_PATH = "PYTHONSAFEPATH"
 
 
@@ -108,10 +110,17 @@ def _initialise_worker() -> None:
     prepare_own_process()
 
 
+def choose_timed_runs(pending_runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
+    """Return a few runs that stand for all. They are drawn from every fifth, which by default is one for each cell."""
+    keys = list(pending_runs)[::5]
+    return {key: pending_runs[key] for key in Random(0).sample(keys, min(len(keys), _MAX_TIMED_RUNS))}
+
+
 def estimate_cost(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
     """Estimate the seconds that all runs will take, and a worker's peak memory in bytes, from a sample of the runs."""
-    sample = dict(list(pending_runs.items())[:: max(1, len(pending_runs) // (3 * jobs))])
-    costs = [result.rows[0] for result in compute_runs(sample, jobs, partial(_measure_cost, run))]
+    sample = choose_timed_runs(pending_runs)
+    workers = min(jobs, max(1, len(sample) // 3))  # The first run of each worker also pays for imports.
+    costs = [result.rows[0] for result in compute_runs(sample, workers, partial(_measure_cost, run))]
     seconds = sum(cost["seconds"] for cost in costs) / len(costs) * len(pending_runs) / min(jobs, len(pending_runs))
     return seconds, max(cost["peak"] for cost in costs)
 

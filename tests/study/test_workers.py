@@ -1,10 +1,13 @@
-"""The worker processes of a study import what their parent would, and nothing else."""
+"""The worker processes of a study import what their parent would, and a dry run gives them few runs."""
 
 import os
 import sys
 from importlib import import_module
 
-from dmtl.study._workers import start_workers
+import pytest
+
+from dmtl.study import _workers
+from dmtl.study._workers import estimate_cost, start_workers
 
 
 def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_path, monkeypatch):
@@ -18,3 +21,12 @@ def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_
         assert workers.submit(import_module("own_work").work).result() == "unset"
     assert not (tmp_path / "marker").exists()
     assert "PYTHONSAFEPATH" not in os.environ
+
+
+@pytest.mark.parametrize(("run_count", "timed_count"), [(1, 1), (15, 3), (1000, 6)])
+def test_an_estimate_times_few_runs_however_many_jobs_there_are(run_count, timed_count, monkeypatch):
+    timed_keys = []
+    compute_runs = _workers.compute_runs
+    monkeypatch.setattr(_workers, "compute_runs", lambda runs, jobs, run: compute_runs(runs, 1, run))
+    estimate_cost({str(index): {} for index in range(run_count)}, 64, lambda key, _: timed_keys.append(key))
+    assert len(timed_keys) == timed_count

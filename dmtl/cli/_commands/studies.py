@@ -20,7 +20,7 @@ __all__ = ["leaderboard", "reproduce", "study"]
 @click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
 @click.option("--part", default="", metavar="K/N", help="Compute the K-th of N shares, in a job array.")
 @click.option("--mpi", is_flag=True, help="Compute each run on MPI ranks of this machine.")
-@click.option("--dry-run", is_flag=True, help="Count the runs, say which are impossible, and how long they take.")
+@click.option("--dry-run", is_flag=True, help="Count the runs, say which are impossible, and time a few of them.")
 @click.option("-q", "--quiet", is_flag=True, help="Print nothing but errors.")
 @add_experiment_options
 def study(**options: Any) -> int:
