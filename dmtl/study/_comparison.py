@@ -69,6 +69,12 @@ _IGNORED_SETTINGS = ("name", "out", "seed", "format", "force", "eval_every", "cu
 """The settings that are not compared, because they change no model, pair the runs, or have their own mark in a cell."""
 _CAPS = ("cap of pdmm", "cap of dadmm")
 _CAP_TEXT = "A screen switches on this cap, with which each rank keeps its own model."
+_STEP_SETTINGS = ("step_size", "rho", "sigma")
+_SAME_LOSS_SETTINGS = (
+    *("algorithm", "screen", "byzantine", "attack", "poison", "topology", "weights", "time_varying", "link"),
+    *("compressor", "rounds", "transport"),
+)
+"""The settings that a study can vary without changing the losses of the honest ranks."""
 _MAX_LISTED_VALUES = 4
 """The largest number of numeric values that a note lists. If there are more, it gives the smallest and the largest."""
 _UNEQUAL_STEPS_RATIO = 2
@@ -190,13 +196,30 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
         if owner in (_TRAINING, _REPLACED) or not _has_difference_within_group(seed_value_pairs):
             continue
         explained = [path in run.left_to_auto or run.asked.get(owner, {}).get(key) == value for run, value in values]
-        unstated_values = [(run.labels, value) for run, value in compress(values, map(not_, explained))]
+        unstated_runs = [*compress(values, map(not_, explained))]
+        unstated_values = [(run.labels, value) for run, value in unstated_runs]
         if unstated_values:
             setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
             stated_labels = [run.labels for run, _ in compress(values, explained)]
             text = f"Cells differ in {setting}: {_describe_values(unstated_values, stated_labels)}."
-            notes.append(Note(f"{text} {_CAP_TEXT}") if setting in _CAPS else Note(text, False, setting))
+            remedy = _CAP_TEXT if setting in _CAPS else _advise_equal_steps(owner, key, unstated_runs)
+            notes.append(Note(f"{text} {remedy}") if remedy else Note(text, False, setting))
     return [*notes, *_describe_training([run for run in runs if _TRAINING in run.taken])]
+
+
+def _advise_equal_steps(owner: str, key: str, values: Sequence[tuple[Planned, str]]) -> str:
+    """Return how to give a method one step size or penalty parameter, if its default differs on the same losses."""
+    if not (owner.startswith("algorithm ") and key in _STEP_SETTINGS):
+        return ""
+    values_by_losses = [
+        ((run.seed, *(label for name, label in run.labels.items() if name not in _SAME_LOSS_SETTINGS)), value)
+        for run, value in values
+        if value != _ABSENT or key != "step_size"  # An exact solver has no step size.
+    ]
+    if not _has_difference_within_group(values_by_losses):
+        return ""
+    smallest = min((value for _, value in values if _parse_number(value)), key=float, default="VALUE")
+    return f"To make them equal, state one value, as in --algorithm {owner.split()[1]}:{key}={smallest}."
 
 
 def _describe_choices(runs: Sequence[Planned]) -> Iterator[Note]:

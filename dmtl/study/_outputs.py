@@ -208,6 +208,11 @@ def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_comp
             "an earlier release began this study, so even in its new runs an attack on models forges no sealed "
             "record. To test that, repeat it with another --out."
         )
+    if any(settings.get("planning", {}).get("has_screened_step") for settings in grid.settings.values()):
+        warnings.append(
+            "an earlier release began this study, so its plain average takes the step size of a screen, and can be "
+            "worse than in a single run. Repeat it with another --out."
+        )
     if len(grid.over.get("ranks", ())) > 1 and format_version < FIRST_FORMAT_WITH_COMPETING_GRAPHS:
         warnings.append("this study shows the same runs for all numbers of ranks. Repeat it with another --out.")
     methods = [split_method_and_screen(value)[0] for value in grid.over.get("algorithm", ())]

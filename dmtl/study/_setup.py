@@ -59,6 +59,7 @@ def describe_setup(results: Sequence[Result], over: Mapping[str, Sequence[str]])
         methods = dict.fromkeys(setup["algorithm"] for setup in setups if setup.get("screen") == "built-in")
         parts["Screen"] = [f"{method} has a built-in one besides those named" for method in methods]
     parts["Attack"] += _describe_rounded_shares(results)
+    parts["Attack"] += ["with false means and variances"] * (join_values("truthful_scales") == "false")
     if not any("byzantine" in setup for setup in setups):
         parts["Attack"] = ["none"]
     named_keys = {*_UNLISTED_SETTINGS, *over, *(key for phrases in _PHRASES.values() for key in phrases)}

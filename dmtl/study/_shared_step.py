@@ -1,7 +1,7 @@
-"""One rule for the default step size in all cells of a study that use the same method.
+"""The step size of a study that release 0.19.0 began, in which the plain average follows the screens beside it.
 
-Behind a screen the common step size ignores ranks whose losses are far steeper than the others, since these may lie.
-The plain average trusts them, and so can take much shorter steps. That would be mistaken for a gain of the screen.
+Behind a screen the common step size ignores ranks whose losses are far steeper than the others, and these take shorter
+steps. That lowers their weight in the limit of the plain average, so the cells of other studies keep their own rule.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 
 from dmtl.experiment.config import get_true_format, parse_config
 from dmtl.experiment.specs import make_from_spec
-from dmtl.formats.table import FIRST_FORMAT_WITH_COMMON_STEPS
+from dmtl.formats.table import FIRST_FORMAT_WITH_COMMON_STEPS, FIRST_FORMAT_WITH_SINGLE_RUN_CELLS
 
 __all__ = ["apply_screened_step", "list_screened_methods"]
 
@@ -26,7 +26,8 @@ def apply_screened_step(raw_config: Mapping[str, Any], screened_methods: set[str
     if not (screened_methods and _has_plain_average(raw_config)):
         return raw_config
     config = parse_config(raw_config)
-    if get_true_format(config) < FIRST_FORMAT_WITH_COMMON_STEPS or config.algorithm["name"] not in screened_methods:
+    has_common_steps = FIRST_FORMAT_WITH_COMMON_STEPS <= get_true_format(config) < FIRST_FORMAT_WITH_SINGLE_RUN_CELLS
+    if not has_common_steps or config.algorithm["name"] not in screened_methods:
         return raw_config
     if getattr(make_from_spec("algorithm", config.algorithm), "step_size", None) is not None:
         return raw_config

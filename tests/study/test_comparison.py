@@ -163,7 +163,6 @@ def test_every_form_of_a_table_names_the_differences(command):
         assert all(f"{count} for byzantine=" in form for count in rounds)
         assert "b of trimmed-mean: 1 for byzantine=0; 2 for byzantine=2" in form
         assert "laplacian has solver=gradient" in form
-        assert "scale of their data truthfully" in form
     brief = [" ".join(line.partition(r"\footnotesize")[2].removesuffix(r"} \\") for line in latex.splitlines())]
     brief += [command(f"report study --format {form}") for form in ("text", "markdown")]
     brief += [Path("study/figure.txt").read_text()]
@@ -171,7 +170,7 @@ def test_every_form_of_a_table_names_the_differences(command):
         words = " ".join(form.split())
         assert re.search(r"Cells also differ in [^.]*rounds[^.]*b of trimmed-mean", words)
         assert "the 4 of 6" in words
-        assert "truthfully" not in words
+        assert "fast solver is unsafe" not in words
 
 
 def test_a_named_solver_stays_and_its_loss_is_named(command):

@@ -77,7 +77,7 @@ def test_notes_that_do_not_change_the_reading_are_printed_only_if_no_file_has_th
     notes = tmp_path / "study" / "table-notes.txt"
     assert "All notes are in study/table-notes.txt." in study.stdout
     assert "Cells also differ in b of trimmed-mean." in study.stdout
-    details = ("fast solver is unsafe", "truthfully", "1 for byzantine=0", "withstands")
+    details = ("fast solver is unsafe", "1 for byzantine=0", "withstands")
     assert all(words in notes.read_text() and words not in study.stdout + study.stderr for words in details)
     notes.unlink()
     report = dmtl("report", "study")

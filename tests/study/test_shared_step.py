@@ -1,4 +1,6 @@
-"""A study gives the plain average the step size of the screens beside it, and a single run keeps its own."""
+"""The cells of a study have the step sizes of single runs, and a note says how to make these equal."""
+
+import re
 
 import numpy as np
 import pandas as pd
@@ -19,24 +21,46 @@ def settings(tmp_path):
     return {"data": str(tmp_path / "sites.csv"), "target": "y", "task": "site", "rounds": 3}
 
 
-def test_the_average_equals_the_same_mean_as_a_function(settings, tmp_path):
-    def measure_losses(folder, screens, **options):
-        options |= {"topology": "complete", "seeds": 1, "jobs": 1, "out": tmp_path / folder}
-        return dmtl.run_study(over={"screen": screens}, **settings, **options).runs.groupby("screen").loss.mean()
+def find_advised_method(study):
+    """Return the method that the printed table advises for equal steps, or None."""
+    match = re.search(r"To make them equal, .*? --algorithm (\S+)\.(?: |$)", " ".join(study.table().split()))
+    return match and match[1]
 
+
+def test_the_average_keeps_its_step_size_and_a_note_says_how_to_equal_a_function(settings, tmp_path):
     (tmp_path / "mine.py").write_text("def mean(models): return models.mean(axis=0)")
     function = f"{tmp_path / 'mine.py'}:mean"
-    losses = measure_losses("both", ["average", function])
-    assert losses["average"] == pytest.approx(losses[function], rel=1e-9)
+
+    def compare_screens(**options):
+        study = dmtl.run_study({"screen": ["average", function]}, topology="complete", seeds=1, **settings, **options)
+        return study.runs.groupby("screen").loss.mean(), find_advised_method(study)
+
+    losses, method = compare_screens()
     single_loss = dmtl.simulate("complete", algorithm="diffusion", **settings).history["loss"][-1].mean()
-    assert single_loss > 1.05 * losses["average"]
-    assert measure_losses("both", ["average"])["average"] == pytest.approx(single_loss)
-    assert measure_losses("former", ["average", function], format=18)["average"] == pytest.approx(single_loss)
+    assert losses["average"] == pytest.approx(single_loss)
+    assert losses["average"] > 1.05 * losses[function]
+    losses, method = compare_screens(algorithm=method)
+    assert (losses["average"], method) == (pytest.approx(losses[function], rel=1e-9), None)
+
+
+@pytest.mark.parametrize(("method", "setting"), [("pdmm", "rho"), ("dadmm", "rho"), ("network-lasso", "sigma")])
+def test_a_note_says_how_to_give_all_cells_one_penalty_parameter(method, setting):
+    options = {"data": "synthetic:rows=30,features=4", "ranks": 10, "topology": "complete", "rounds": 30, "seeds": 1}
+    advised_method = find_advised_method(dmtl.run_study({"byzantine": [0, 1]}, algorithm=method, **options))
+    assert advised_method.startswith(f"{method}:{setting}=")
+    study = dmtl.run_study({"byzantine": [0, 1]}, algorithm=advised_method, **options)
+    assert f"differ in {setting}" not in " ".join(study.notes)
+
+
+def test_other_losses_need_no_equal_step_size():
+    study = dmtl.run_study({"data": ["synthetic:features=2", "synthetic:features=9"]}, ranks=4, rounds=3, seeds=1)
+    assert "differ in step_size" in " ".join(study.notes)
+    assert "make them equal" not in " ".join(study.notes)
 
 
 def test_a_method_keeps_its_step_size_if_only_another_one_has_a_screen(settings):
     over = {"algorithm": ["diffusion", "laplacian/median"]}
-    runs = dmtl.run_study(over=over, topology="complete", seeds=1, jobs=1, **settings).runs
+    runs = dmtl.run_study(over=over, topology="complete", seeds=1, format=19, **settings).runs
     losses = runs.groupby("algorithm").loss.mean()
     assert np.isfinite(losses["laplacian/median"])
     single_loss = dmtl.simulate("complete", algorithm="diffusion", **settings).history["loss"][-1].mean()
