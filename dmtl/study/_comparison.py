@@ -70,11 +70,6 @@ _IGNORED_SETTINGS = ("name", "out", "seed", "format", "force", "eval_every", "cu
 _CAPS = ("cap of pdmm", "cap of dadmm")
 _CAP_TEXT = "A screen switches on this cap, with which each rank keeps its own model."
 _STEP_SETTINGS = ("step_size", "rho", "sigma")
-_SAME_LOSS_SETTINGS = (
-    *("algorithm", "screen", "byzantine", "attack", "poison", "topology", "weights", "time_varying", "link"),
-    *("compressor", "rounds", "transport"),
-)
-"""The settings that a study can vary without changing the losses of the honest ranks."""
 _MAX_LISTED_VALUES = 4
 """The largest number of numeric values that a note lists. If there are more, it gives the smallest and the largest."""
 _UNEQUAL_STEPS_RATIO = 2
@@ -208,15 +203,10 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
 
 
 def _advise_equal_steps(owner: str, key: str, values: Sequence[tuple[Planned, str]]) -> str:
-    """Return how to give a method one step size or penalty parameter, if its default differs on the same losses."""
-    if not (owner.startswith("algorithm ") and key in _STEP_SETTINGS):
-        return ""
-    values_by_losses = [
-        ((run.seed, *(label for name, label in run.labels.items() if name not in _SAME_LOSS_SETTINGS)), value)
-        for run, value in values
-        if value != _ABSENT or key != "step_size"  # An exact solver has no step size.
-    ]
-    if not _has_difference_within_group(values_by_losses):
+    """Return how to give a method one step size or penalty parameter, if its default differs on the same data."""
+    values = [(run, value) for run, value in values if (key, value) != ("step_size", _ABSENT)]  # Exact solves lack it.
+    is_unequal = _has_difference_within_group([((run.seed, run.labels.get("data")), value) for run, value in values])
+    if not (is_unequal and owner.startswith("algorithm ") and key in _STEP_SETTINGS):
         return ""
     smallest = min((value for _, value in values if _parse_number(value)), key=float, default="VALUE")
     return f"To make them equal, state one value, as in --algorithm {owner.split()[1]}:{key}={smallest}."

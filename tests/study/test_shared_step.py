@@ -52,7 +52,7 @@ def test_a_note_says_how_to_give_all_cells_one_penalty_parameter(method, setting
     assert f"differ in {setting}" not in " ".join(study.notes)
 
 
-def test_other_losses_need_no_equal_step_size():
+def test_other_data_need_no_equal_step_size():
     study = dmtl.run_study({"data": ["synthetic:features=2", "synthetic:features=9"]}, ranks=4, rounds=3, seeds=1)
     assert "differ in step_size" in " ".join(study.notes)
     assert "make them equal" not in " ".join(study.notes)
