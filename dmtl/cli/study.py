@@ -45,6 +45,7 @@ from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
 from dmtl.study._setup import describe_setup
 from dmtl.study._suite import expand_suite
+from dmtl.study._workers import choose_timed_runs
 from dmtl.study.grid import Study, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
 from dmtl.study.runs import (
@@ -149,6 +150,8 @@ def compute_study(
         for sentence in describe_failures(study_plan.refusals, "will fail"):
             _print_unless_quiet(sentence, is_silent)
         if pending_runs:
+            share = f"{len(choose_timed_runs(pending_runs))} of the {len(pending_runs)}"
+            _print_unless_quiet(f"this dry run times and discards {share} runs that remain", is_silent)
             seconds, peak_bytes = estimate_cost(pending_runs, workers, run)
             memory = format_bytes(peak_bytes * min(workers, len(pending_runs)))
             _print_unless_quiet(

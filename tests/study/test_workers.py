@@ -8,6 +8,7 @@ import pytest
 
 from dmtl.study import _workers
 from dmtl.study._workers import estimate_cost, start_workers
+from tests.support.commands import dmtl
 
 
 def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_path, monkeypatch):
@@ -30,3 +31,9 @@ def test_an_estimate_times_few_runs_however_many_jobs_there_are(run_count, timed
     monkeypatch.setattr(_workers, "compute_runs", lambda runs, jobs, run: compute_runs(runs, 1, run))
     estimate_cost({str(index): {} for index in range(run_count)}, 64, lambda key, _: timed_keys.append(key))
     assert len(timed_keys) == timed_count
+
+
+def test_a_dry_run_says_how_many_runs_it_times_and_keeps_none(tmp_path):
+    options = "--over algorithm=local,diffusion --ranks 4 --rounds 2 --dry-run --out"
+    assert "times and discards 2 of the 10 runs" in dmtl("study", *options.split(), str(tmp_path)).stderr
+    assert not [*tmp_path.iterdir()]
