@@ -15,6 +15,7 @@ from dmtl._inputs.kinds import Change, Kind, add_remedy, drop_remedy, find_kind,
 from dmtl._inputs.text import add_nodes
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError
+from dmtl.experiment._checked_run import warn_of_short_step
 from dmtl.experiment._defence.cut_warnings import repeats_cut, warn_of_cuts
 from dmtl.experiment._defence.safeguard import describe_defence, name_defence
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
@@ -150,7 +151,8 @@ class Console(Observer):
             print_notice(progress + self._time_left.describe())
         if self._plateau and evaluation.round < self._plan.config.rounds and (sentence := self._plateau.describe()):
             reason = " This run goes on, because its stopping rule is not yet met." if self._plan.config.stop else ""
-            print_notice(sentence + reason)
+            if not warn_of_short_step(self._plan):  # Such a run moves too slowly to tell.
+                print_notice(sentence + reason)
             self._plateau = None
 
     def on_last_steps(self, progress: LastSteps) -> None:

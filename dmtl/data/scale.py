@@ -13,6 +13,7 @@ from dmtl.data.pool import Dataset
 from dmtl.data.sparse import compute_moments, is_sparse, standardise_matrix
 
 __all__ = [
+    "STEEP_RATIO",
     "Scale",
     "Statistics",
     "bound_rounding_error",
@@ -20,7 +21,9 @@ __all__ = [
     "compute_deviation_ratios",
     "compute_local_scale",
     "compute_pixel_scale",
+    "compute_pooled_scale",
     "compute_statistics",
+    "compute_steepness",
     "is_scale_disputed",
     "is_variation_hidden",
     "rescale_targets",
@@ -44,6 +47,8 @@ _MAX_MEAN_OFFSET = 1e4
 """The distance of a rank's mean from the common mean, in the rank's own standard deviations, beyond which its variation
 is lost to rounding in sums of products.
 """
+STEEP_RATIO = 10.0
+"""A rank's column is steep if its variance is over this multiple of the mean square of a typical column."""
 
 
 class Scale(NamedTuple):
@@ -116,6 +121,51 @@ def compute_common_scale(
             votes[has_other_units] = np.nan
             variance[block][columns] = _choose_variances(votes, variance[block][columns])
     return Scale(mean, np.sqrt(variance))
+
+
+def compute_pooled_scale(
+    rank_statistics: Sequence[Statistics], counts: Sequence[Vec], has_pixels: bool
+) -> Scale | None:
+    """Return the mean and deviation of all ranks' rows together, or None if they overflow. It trusts every rank.
+
+    ``counts`` holds each rank's numbers (p,) of values. Numbers that are not finite count as withheld. A
+    constant feature is only shifted. The pixels of images share one deviation, as in ``compute_pixel_scale``.
+    """
+    width = len(rank_statistics[0].mean)
+    mean, variance = np.empty((2, width))
+    for block in split_feature_blocks(rank_statistics):
+        means, variances = _stack_statistics(rank_statistics, block)
+        weights = np.array([count[block] for count in counts], np.float64)
+        is_known = np.isfinite([means, variances, weights]).all(axis=0) & (variances >= 0) & (weights > 0)
+        means, variances, weights = np.where(is_known, [means, variances, weights], 0.0)
+        with np.errstate(over="ignore", invalid="ignore"):  # False numbers may be huge.
+            weights /= np.maximum(weights.sum(axis=0), 1)
+            mean[block] = (weights * means).sum(axis=0)
+            variance[block] = (weights * (variances + (means - mean[block]) ** 2)).sum(axis=0)
+    if not np.isfinite([mean, variance]).all():
+        return None
+    deviation = np.sqrt(np.full(width, variance.mean()) if has_pixels else variance)
+    return Scale(mean, np.where(deviation > bound_rounding_error(mean), deviation, 1.0))
+
+
+def compute_steepness(rank_statistics: Sequence[Statistics], scale: Scale) -> Vec:
+    """Return the largest factor (p,) by which a few rows of some rank make each column steep, or 1 if none do.
+
+    The factor is the column's mean square on the common ``scale``, over that of the rank's median column, which counts
+    as at least 1. If most rows of the rank are large, their mean exceeds their deviation, and the column is not steep.
+    """
+    steepness = np.ones(len(scale.mean))
+    common_variance = scale.deviation**2
+    with np.errstate(all="ignore"):  # False numbers may be huge, and withheld ones are NaN.
+        for mean, variance in rank_statistics:
+            spreads = variance / common_variance
+            if (spreads > STEEP_RATIO).any():
+                offsets = (mean - scale.mean) ** 2 / common_variance
+                squares = spreads + offsets
+                typical_square = np.sort(np.append(np.fmax(squares, 1.0), 1.0))[len(squares) // 2]
+                is_steep = np.isfinite(squares) & (spreads > np.maximum(STEEP_RATIO * typical_square, offsets))
+                steepness = np.maximum(steepness, np.where(is_steep, squares / typical_square, 1.0))
+    return steepness
 
 
 def split_feature_blocks(rank_statistics: Sequence[Statistics]) -> list[slice]:

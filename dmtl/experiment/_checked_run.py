@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.advice import advise
 from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._decision import Decision
 from dmtl.core._needs import Sharing
+from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.node import Node
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
@@ -68,9 +70,13 @@ __all__ = [
     "get_tasks",
     "hash_data",
     "hash_data_without_code",
+    "warn_of_short_step",
 ]
 
 T = TypeVar("T")
+
+_MAX_STEP_SHORTENING = 10
+"""The factor by which a few ranks may shorten the default step before the run warns of it."""
 
 
 @dataclass(frozen=True)
@@ -339,7 +345,7 @@ class Plan:
         list of str
             Sentences that quote no cell.
         """
-        return self._final_plan._data.list_warnings()
+        return [*self._final_plan._data.list_warnings(), *warn_of_short_step(self)]
 
     def private_notes(self, ranks: Sequence[int]) -> list[str]:
         """Return the notes that only the sites of these ranks may read, such as notes on withheld statistics.
@@ -525,6 +531,21 @@ class Plan:
     def _final_plan(self) -> Plan:
         """The plan of the run that produces the models. With ``--tune`` it is a variant on all training rows."""
         return self._get_variant(self._grid.first_indices, True) if self.config.tune else self
+
+
+def warn_of_short_step(plan: Plan) -> list[str]:
+    """Return a warning if the common scale lets a few ranks shorten the default step of all. Call ``agree`` first."""
+    has_common_step = isinstance(plan.algorithm, Algorithm) and plan.algorithm.common_step
+    is_linear = (plan.config.task or {}).get("name") in LINEAR_LOSSES
+    is_default = has_common_step and is_linear and plan.method.step_size is None
+    if not is_default or plan.byzantine or not plan._final_plan._data.has_large_column():
+        return []
+    if not (factor := plan._final_plan._factory.step_shortening) >= _MAX_STEP_SHORTENING:
+        return []
+    return [
+        f"a few ranks with large values make the default step {factor:,.0f} times shorter than most ranks need, so "
+        "the models learn slowly." + advise("standardise", "pooled", " Try {}, which trusts every rank.")
+    ]
 
 
 def copy_plan(plan: Plan, **changes: Any) -> Plan:

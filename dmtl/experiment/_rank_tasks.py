@@ -14,16 +14,20 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.common.slopes import resolve_method_strengths
+from dmtl.algorithms.one_model.diffusion import Diffusion
+from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Vec
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.checks import check_task
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.datasets import Datasets
-from dmtl.experiment.nodes import compute_lipschitz_constant
+from dmtl.experiment.nodes import Constants, compute_lipschitz_constant
 from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.termination import count_steps_to_converge
+from dmtl.formats.table import FIRST_FORMAT_WITH_COLUMN_STEPS
+from dmtl.tasks.linear import compute_shrunken_smoothness
 
 __all__ = ["RankTasks", "TaskCache"]
 
@@ -82,12 +86,26 @@ class RankTasks:
         task_settings = describe_as_spec("task", self.settings) | {"device": ""}
         return self.data.allgather(f"{topic}, {task_settings}", statistic)
 
-    def gather_lipschitz_constants(self, method: Method) -> list[float]:
+    def gather_lipschitz_constants(self, method: Method) -> Constants:
         """Return the Lipschitz constant of each rank's gradient, times the method's ``gain``. It is collective."""
-        constants = self.allgather(
-            "curvature", lambda rank: [np.array([compute_lipschitz_constant(self.get(rank), method)])]
-        )
-        return [float(constant[0]) for (constant,) in constants]
+        steepness = self.data.find_steep_columns() if self._has_column_steps(method) else None
+        factors = None if steepness is None else 1 / steepness
+
+        def measure_rank(rank: int) -> list[Vec]:
+            task: Any = self.get(rank)
+            shrunken = [] if factors is None else [compute_shrunken_smoothness(task, factors)]
+            return [np.array([constant]) for constant in (compute_lipschitz_constant(task, method), *shrunken)]
+
+        answers = self.allgather("curvature" if factors is None else "curvatures", measure_rank)
+        plain, *shrunken = ([float(constant[0]) for constant in column] for column in zip(*answers, strict=True))
+        return Constants(plain, shrunken[0] if shrunken else (), factors)
+
+    def _has_column_steps(self, method: Method) -> bool:
+        """Return whether the method may take a different step in each column; see ``_column_diffusion``."""
+        config = self.config
+        is_default = type(method) is Diffusion and method.step_size is None and not (config.stream or config.private)
+        is_linear = (config.task or {}).get("name") in LINEAR_LOSSES
+        return is_default and is_linear and get_true_format(config) >= FIRST_FORMAT_WITH_COLUMN_STEPS
 
     def resolve_strengths(self, method: Method, members: Sequence[int]) -> Method:
         """Return the method with relative strengths, such as ``"10%"``, converted to numbers.

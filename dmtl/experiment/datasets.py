@@ -58,6 +58,8 @@ class Datasets(ScaledRows, HashedRows):
             if new_tasks := self._gather_new_tasks():
                 warnings.append(f"new tasks begin at the mean of the earlier models: {quote_names(new_tasks)}.")
         elif scale := self._agree_on_scale():
+            if self.config.standardise == "pooled":  # One task in other units would make all others look wrong.
+                scale = self._agree_on_median_scale() or scale
             warnings += warn_of_scales(self.pool, names, self._gather_feature_statistics(), scale)
             if (self.config.task or {}).get("name") in ("mlp", "torch") and not self._has_pixels:
                 warnings += warn_of_large_inputs(self.pool, names, self._gather_feature_statistics(), scale)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 
@@ -24,7 +24,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
-from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
+from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, Vec, View
 from dmtl.experiment._defence.bounds import has_local_start
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.checks import check_rank
@@ -35,12 +35,19 @@ from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.screens.average import Average
 from dmtl.screens.compiled import apply_sums_setting
+from dmtl.tasks.linear import LinearTask, compute_shrunken_smoothness
 
 if TYPE_CHECKING:
     from dmtl.algorithms._alone import LocalFits
     from dmtl.attacks._teaching import Backdoor
 
-__all__ = ["NodeFactory", "compute_common_smoothness", "compute_lipschitz_constant", "count_repeated_rounds"]
+__all__ = [
+    "Constants",
+    "NodeFactory",
+    "compute_common_smoothness",
+    "compute_lipschitz_constant",
+    "count_repeated_rounds",
+]
 
 _REPEATED_ROUNDS = 5
 """The rounds in which error feedback refines a first message. They take one stage from 'empirical-bayes'."""
@@ -48,6 +55,18 @@ _UNDAMPED_METHODS = ("fedavg-gossip", "fedprox-gossip")
 """The consensus methods that the compressor's gamma does not damp if ``own_vector`` is 'copy'."""
 _MAX_TRUSTING_RATIO = 100
 """With ``agreement="trusting"``, one rank can raise the common Lipschitz constant to this multiple of the median."""
+_MIN_COLUMN_GAIN = 1.25
+"""Columns get different step sizes only if that lengthens the step by this factor."""
+
+
+class Constants(NamedTuple):
+    """The Lipschitz constants of all ranks; see ``compute_lipschitz_constant``."""
+
+    plain: Sequence[float]
+    shrunken: Sequence[float] = ()
+    """The constants after the steep columns are shrunk, if the method can give these a step size of their own."""
+    factors: Vec | None = None
+    """(p,) The factors that shrink the squares of the features."""
 
 
 @dataclass(frozen=True)
@@ -67,8 +86,8 @@ class NodeFactory:
     compressor: Compressor | None
     task: Callable[[int], Task]
     """A function that returns the task of any rank, for central methods and omniscient attacks."""
-    constants: Callable[[], Sequence[float]]
-    """A function that returns the Lipschitz constants of all ranks; see ``compute_lipschitz_constant``."""
+    constants: Callable[[], Constants]
+    """A function that returns the Lipschitz constants of all ranks."""
     forgers: Mapping[int, Algorithm[Any]] = field(default_factory=dict)
     """Byzantine ranks that run a dishonest form of the method in place of their attack on messages."""
     local_fits: LocalFits = field(default_factory=dict, compare=False)
@@ -219,15 +238,52 @@ class NodeFactory:
         if not (needs_step_size and isinstance(task, Smooth)):
             return self.algorithm
         own_smoothness = 0.0 if self.algorithm.lowers_gain else compute_lipschitz_constant(task, self.algorithm)
+        if (factors := self._constants.factors) is not None:
+            return self._apply_column_steps(cast(LinearTask, task), own_smoothness, factors)
         if (smoothness := max(self._smoothness, own_smoothness)) not in self._by_smoothness:
             self._by_smoothness[smoothness] = self.algorithm.with_smoothness(smoothness)
         return self._by_smoothness[smoothness]
 
+    def _apply_column_steps(self, task: LinearTask, own_smoothness: float, factors: Vec) -> Algorithm[Any]:
+        """Return 'diffusion' with a longer default step in the columns that are not steep."""
+        from dmtl.algorithms.one_model._column_diffusion import ColumnDiffusion  # Other runs need not load it.
+
+        common_smoothness = self._agree_on_smoothness(self._constants.shrunken)
+        min_share = common_smoothness / self._smoothness
+        smoothness = max(common_smoothness, compute_shrunken_smoothness(task, factors))
+        if own_smoothness > self._smoothness:
+            smoothness = max(smoothness, min_share * own_smoothness)
+        if smoothness not in self._by_smoothness:
+            column_count = task.parts.train.x.shape[1]
+            shares = np.append(np.maximum(factors, min_share), np.ones(column_count - len(factors)))
+            shares = np.repeat(shares, task.dim // column_count).astype(self.config.dtype)
+            momentum = cast(Any, self.algorithm).momentum
+            self._by_smoothness[smoothness] = ColumnDiffusion(1 / smoothness, momentum, shares=shares)
+        return self._by_smoothness[smoothness]
+
+    @cached_property
+    def _constants(self) -> Constants:
+        """The constants of all ranks, without the shrunken ones unless these lengthen the step."""
+        constants = self.constants()
+        max_smoothness = self._agree_on_smoothness(constants.plain) / _MIN_COLUMN_GAIN
+        has_gain = constants.shrunken and 0 < self._agree_on_smoothness(constants.shrunken) < max_smoothness
+        return constants if has_gain else Constants(constants.plain)
+
     @cached_property
     def _smoothness(self) -> float:
         """The Lipschitz constant on which all ranks agree before round 0."""
+        return self._agree_on_smoothness(self._constants.plain)
+
+    def _agree_on_smoothness(self, constants: Sequence[float]) -> float:
         is_trusted = self.screen.linear and not self.config.planning.has_screened_step
-        return compute_common_smoothness(self.constants(), is_trusted, self.algorithm.steepest, self._is_robust)
+        return compute_common_smoothness(constants, is_trusted, self.algorithm.steepest, self._is_robust)
+
+    @cached_property
+    def step_shortening(self) -> float:
+        """The factor by which the common default step is shorter than the step that the median rank could take."""
+        constants = self._constants.shrunken or self._constants.plain
+        median = sorted(constants)[len(constants) // 2]
+        return self._agree_on_smoothness(constants) / median if median > 0 else 1.0
 
     def _make_channel(self, view: View, shape: tuple[int, int], is_consensus: bool) -> Channel | None:
         """Return a rank's channel, which applies loss, delay, late joining, changing links and compression to messages.

@@ -89,8 +89,9 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         ),
         click.option(
             "--standardise",
-            type=click.Choice(["auto", "common", "own", "none"]),
-            help="Scale of the features: common to all ranks, or each rank's own. Default: common; for 'local' own.",
+            type=click.Choice(["auto", "common", "pooled", "own", "none"]),
+            help="Scale of the features: common to all ranks by medians, pooled over all rows, which trusts every "
+            "rank, or each rank's own. Default: common; for 'local' own.",
         ),
         click.option(
             "--targets",

@@ -20,6 +20,8 @@ PROGRESS_DELAY = 1.0
 _PLATEAU_TOLERANCE = 0.01
 """An error has stopped moving if it stays within this share of its last value."""
 _MIN_PLATEAU_EVALUATIONS = 5
+_MIN_LOSS_CHANGE = 0.1
+"""A run has hardly begun until its training loss has changed by this share of its first value."""
 _METRIC_LABELS = {
     "test_deviance": "test deviance",
     "test_error": "test error",
@@ -90,6 +92,7 @@ class Plateau:
         self._byzantine = byzantine
         self._errors: list[tuple[int, float]] = []
         self._subject = ""
+        self._losses: list[float] = []
 
     def update(self, evaluation: Evaluation) -> None:
         """Record the mean error of the honest ranks, by the first of ``_METRIC_LABELS`` with a finite value."""
@@ -101,6 +104,7 @@ class Plateau:
         }
         if len(honest_metrics) < self._honest_count:
             return
+        self._losses[1:] = [sum(metrics.get("loss", nan) for metrics in honest_metrics.values())]
         for metric, label in _METRIC_LABELS.items():
             errors = {
                 rank: metrics[metric] for rank, metrics in honest_metrics.items() if isfinite(metrics.get(metric, nan))
@@ -115,8 +119,9 @@ class Plateau:
         """Return a sentence if the error has stopped moving, and otherwise an empty string.
 
         It must have stayed within 1 % of its last value for at least five evaluations and half of the rounds so far.
+        An error that is flat because the run has hardly begun does not count.
         """
-        if not self._errors:
+        if not self._errors or abs(self._losses[-1] - self._losses[0]) < _MIN_LOSS_CHANGE * abs(self._losses[0]):
             return ""
         last_round, last_error = self._errors[-1]
         plateau = [

@@ -28,6 +28,7 @@ __all__ = [
     "LinearTask",
     "SingleScore",
     "compute_second_moment",
+    "compute_shrunken_smoothness",
     "compute_top_eigenvalue",
     "encode_signs",
     "stack_binary_probabilities",
@@ -290,3 +291,14 @@ def compute_top_eigenvalue(x: Mat) -> float:
         return float(sigma_max**2 / rows)
     moment = compute_second_moment(x) if columns <= rows else compute_second_moment(x.T) * (columns / rows)
     return number(np.linalg.eigvalsh(moment)[-1])
+
+
+def compute_shrunken_smoothness(task: LinearTask, factors: Vec) -> float:
+    """Return a task's smoothness if the squares of its features are multiplied by ``factors`` (p,), all at most 1."""
+    x: Any = scale_rows(task.parts.train)
+    roots = np.sqrt(np.append(factors, np.ones(x.shape[1] - len(factors))))
+    shrunken_x = x.multiply(roots).tocsr() if is_sparse(x) else x * roots
+    ridge = float(np.max(task._l2))
+    eigenvalue = compute_top_eigenvalue(x)
+    share = compute_top_eigenvalue(shrunken_x) / eigenvalue if eigenvalue else 1.0
+    return float(share * (cast(Any, task).smoothness - ridge) + ridge)

@@ -88,7 +88,8 @@ def test_a_skewed_column_whose_sizes_leave_no_gap_is_not_taken_for_another_scale
     pytest.importorskip("pandas")
     rows = [f"t{task},{2**task * (1 + row)},{row}.5" for task in range(20) for row in range(6)]
     (tmp_path / "t.csv").write_text("\n".join(["task,crime,y", *rows]))
-    assert plan(parse_config({"data": str(tmp_path / "t.csv"), "test": 0})).data_warnings() == []
+    (warning,) = plan(parse_config({"data": str(tmp_path / "t.csv"), "test": 0})).data_warnings()
+    assert "--standardise pooled" in warning
 
 
 def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_their_scale(tmp_path):

@@ -25,15 +25,18 @@ Runner(dmtl.plan(dmtl.load({"ranks": 3, "rounds": 4}))).run()
 """
 
 
-def shown(capsys, monkeypatch, first=True, quiet=False, curve=lambda round: 1 / round, begin=1, **settings):
+def shown(
+    capsys, monkeypatch, first=True, quiet=False, curve=lambda round: 1 / round, begin=1, loss=None, held=2, **settings
+):
     now = [0.0]
     monkeypatch.setattr(start, "monotonic", lambda: now[0])
     plan = dmtl.plan(dmtl.load({"ranks": 3, "rounds": 100, **settings}))
     console = start.Console(plan, SimpleNamespace(first=first), quiet)
-    nodes = [plan.node(0), plan.node(1)]
+    nodes = [plan.node(rank) for rank in range(held)]
     for round in range(begin, 101):
         now[0] += 0.5
-        numbers = [{"test_rmse": round if rank in plan.byzantine else curve(round)} for rank in (0, 1)]
+        losses = {"loss": loss(round) if loss else 1 / round}
+        numbers = [losses | {"test_rmse": round if rank in plan.byzantine else curve(round)} for rank in range(held)]
         console.on_evaluation(SimpleNamespace(round=round, losses=[1 / round], nodes=nodes, numbers=numbers))
     return capsys.readouterr().err.splitlines()
 
@@ -69,6 +72,21 @@ def test_a_process_that_lacks_an_honest_rank_advises_no_fewer_rounds(capsys, mon
 )
 def test_an_error_that_swings_or_waits_for_a_later_stage_has_not_stopped(capsys, monkeypatch, settings):
     assert "stopped moving" not in "".join(shown(capsys, monkeypatch, ranks=2, **settings))
+
+
+@pytest.mark.parametrize(
+    ("settings", "has_stopped"),
+    [
+        ({}, True),
+        ({"loss": lambda round: 1 - round / 2000}, False),
+        ({"data": "produc", "tasks": "0-8", "ranks": 9, "held": 9}, False),
+    ],
+)
+def test_a_run_that_has_hardly_begun_or_has_far_too_short_a_step_has_not_stopped(
+    capsys, monkeypatch, settings, has_stopped
+):
+    lines = shown(capsys, monkeypatch, curve=lambda round: 1, **{"ranks": 2} | settings)
+    assert ("stopped moving" in "".join(lines)) == has_stopped
 
 
 def test_a_batch_log_gets_a_plain_line_every_few_seconds(capsys, monkeypatch):

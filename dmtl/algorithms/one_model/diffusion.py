@@ -77,6 +77,8 @@ class Diffusion(AdaptThenCombine[State]):
     minimiser, and a falling schedule removes it. On tasks that differ the common model is a compromise.
     Averaging gradients over rounds makes honest messages differ less, which leaves less room to hide an attack.
     With ``step_size=0`` there is no learning, and this is plain gossip averaging.
+    If a few rows make some columns of a linear model steep, only these columns keep the short default step, and the
+    others take a longer one. That leaves the minimiser as it is. A stated step size applies to all columns.
     Differences from the paper: the first adaptation happens before round 0, so that a round is one exchange and then
     one gradient.
 
@@ -111,9 +113,13 @@ class Diffusion(AdaptThenCombine[State]):
         gradient = task.grad(x, view.batch(ahead))
         if self.momentum:
             gradient = m = self.momentum * m + (1 - self.momentum) * gradient
-        psi = mu * gradient
+        psi = self._scale_gradient(gradient, mu)
         # Subtract in place if possible, because a neural network's parameters are a rank's largest array.
         return State(x, np.subtract(x, psi, out=psi if psi.dtype == x.dtype else None), m)
+
+    def _scale_gradient(self, gradient: Vec, step_size: float) -> Vec:
+        """Return the step, as a new array."""
+        return step_size * gradient
 
     def _init_momentum(self, x: Vec, task: Task, view: View) -> Vec:
         """Return the initial moving average, which is the first gradient, or an empty vector without momentum."""

@@ -49,6 +49,7 @@ from dmtl.experiment._defence.payload import bypasses_aggregate, has_unknown_pay
 from dmtl.experiment._defence.safeguard import bind_method, has_built_in_screen
 from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE, describe_outnumbered, is_function
 from dmtl.experiment._planner.decisions import has_auto_screen
+from dmtl.experiment._planner.scales import POOLED_TRUST
 from dmtl.network._cuts import find_connected_parts
 from dmtl.screens.piped import Piped
 from dmtl.tasks.logistic import LogisticTask
@@ -140,6 +141,8 @@ def confirm_guarantee(plan: Plan, guarantee: Guarantee) -> Guarantee:
     """Return the guarantee that a run states, after the objections that have no bearing on the choice of its screen."""
     if guarantee.bound and Kind.FORCED in map(find_kind, plan.warnings):
         return Guarantee(weakness="--force has overridden a check of this run")
+    if guarantee.bound and plan.config.standardise == "pooled":
+        return _deny_guarantee(POOLED_TRUST)
     if guarantee.holds_per_round and bypasses_aggregate(bind_method(plan), plan.topology):
         name = plan.config.algorithm["name"].rpartition(":")[2]
         return _deny_guarantee(f"{name!r} reads single messages, and a screen bounds only its own aggregate")

@@ -18,7 +18,9 @@ from dmtl.experiment.stages.data import Rows
 from dmtl.experiment.user_code import is_import_path
 from dmtl.tasks.rows import Rescalable
 
-__all__ = ["decide_scales", "is_scale_part_of_model"]
+__all__ = ["POOLED_TRUST", "decide_scales", "is_scale_part_of_model"]
+
+POOLED_TRUST = "--standardise pooled trusts the means, variances and numbers of rows of every rank"
 
 
 def is_scale_part_of_model(task: Mapping[str, Any] | None, features: object) -> bool:
@@ -39,6 +41,8 @@ def decide_scales(log: DecisionLog, method: Method, data: Rows) -> DecisionLog:
             log = log.decide("standardise", "own", "a rank that learns alone knows only its own scale.")
         else:
             log = log.decide("standardise", "common", "models are comparable only on a common scale.")
+    elif log.config.standardise == "pooled":
+        log = log.decide("standardise", "pooled", f"{POOLED_TRUST}, so one rank can spoil the scale of all.")
     return _decide_target_scale(log, data)
 
 
@@ -52,7 +56,8 @@ def _decide_target_scale(log: DecisionLog, data: Rows) -> DecisionLog:
     if targets == "auto":
         # Synthetic data keep the units of their papers, and the user's own task may compute errors by itself.
         if isinstance(task, Rescalable) and task.rescaled and data.pool.truth is None and not is_import_path(name):
-            return log.decide("targets", log.config.standardise, "targets are scaled as the features are.")
+            scale = "common" if log.config.standardise == "pooled" else log.config.standardise
+            return log.decide("targets", scale, "targets are scaled as the features are.")
         return log.decide("targets", "none", "the targets of these data or of this loss keep their units.")
     if targets != "none" and not isinstance(task, Rescalable):
         raise CompatibilityError(

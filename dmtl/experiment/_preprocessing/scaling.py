@@ -13,15 +13,20 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import (
+    STEEP_RATIO,
     Scale,
     Statistics,
     compute_common_scale,
+    compute_deviation_ratios,
     compute_local_scale,
     compute_pixel_scale,
+    compute_pooled_scale,
     compute_statistics,
+    compute_steepness,
     is_scale_disputed,
     is_variation_hidden,
     rescale_targets,
+    split_feature_blocks,
     standardise,
 )
 from dmtl.data.sparse import is_sparse
@@ -114,14 +119,41 @@ class ScaledRows(ImputedRows):
     @cache_on_instance
     def _agree_on_scale(self) -> Scale | None:
         """Return the scale of the features on which all ranks agree, or None if each rank has its own."""
-        if self.config.standardise != "common":
-            return None
+        if self.config.standardise != "pooled":
+            return self._agree_on_median_scale() if self.config.standardise == "common" else None
+        counts = [values.count for values in self._gather_observed_values()]
+        return self._drop_sparse_mean(compute_pooled_scale(self._gather_feature_statistics(), counts, self._has_pixels))
+
+    def _agree_on_median_scale(self) -> Scale | None:
+        """Return the scale of the features that a minority of the ranks cannot spoil."""
+        statistics = self._gather_feature_statistics()
         if self._has_pixels:
-            return compute_pixel_scale(self._gather_feature_statistics())
+            return compute_pixel_scale(statistics)
         is_robust = self.config.preprocessing == "robust"
-        scale = compute_common_scale(self._gather_feature_statistics(), is_robust, self.config.strict_scales)
-        # Centring would make sparse rows dense, and the intercept makes up for it.
+        return self._drop_sparse_mean(compute_common_scale(statistics, is_robust, self.config.strict_scales))
+
+    def _drop_sparse_mean(self, scale: Scale | None) -> Scale | None:
+        """Return the scale without its mean if centring would make sparse rows dense. The intercept makes up for it."""
         return scale._replace(mean=np.zeros_like(scale.mean)) if scale and is_sparse(self.pool.x) else scale
+
+    @cache_on_instance
+    def find_steep_columns(self) -> Vec | None:
+        """Return the ``compute_steepness`` of the tasks' features on the common scale, or None if none is steep."""
+        if self.config.features or self.features or not (scale := self._get_median_scale_in_use()):
+            return None
+        steepness = compute_steepness(self._gather_feature_statistics(), scale)
+        return steepness if (steepness > 1).any() else None
+
+    def has_large_column(self) -> bool:
+        """Return whether the common scale leaves a column of some rank large, by a few of its rows or by all."""
+        if not (scale := self._get_median_scale_in_use()):
+            return False
+        statistics = self._gather_feature_statistics()
+        blocks = split_feature_blocks(statistics)
+        return any((compute_deviation_ratios(statistics, scale, block) > STEEP_RATIO**0.5).any() for block in blocks)
+
+    def _get_median_scale_in_use(self) -> Scale | None:
+        return self._agree_on_scale() if self.config.standardise == "common" and not self.config.start_from else None
 
     @cache_on_instance
     def _gather_feature_statistics(self) -> list[Statistics]:
