@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -82,6 +84,8 @@ class Sectioned(click.Command):
                 advice = f" Give a file of settings as --config {extra_words[0]}."
             elif "table" in ctx.params and "." in extra_words[0]:
                 advice = " Put several tables into a folder of their own, and give that folder as DATA."
+            elif (folder := os.path.dirname(ctx.params.get("data") or "")) and extra_words[0].startswith(f"{folder}/"):
+                advice = f" Name the folder: --data {shlex.quote(folder)}/"
             ctx.fail(f"Got unexpected extra argument{'s' * (len(extra_words) > 1)} ({' '.join(extra_words)}).{advice}")
         return extra_words
 

@@ -105,7 +105,7 @@ class File(Data):
     least: int = 1
     """tasks with fewer rows are left out"""
     encoding: str = "utf-8"
-    """of a text file without a byte order mark, and of texts in other files that are not in UTF-8"""
+    """of text files and of texts in other files, unless they are in UTF-8 or have a byte order mark"""
     by_type: bool = False
     """as in format 1, a column's type decides: text in alphabetical order, integers up to 100 classes, decimals none"""
     text: str = ""
@@ -295,11 +295,11 @@ class File(Data):
         return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
 
 
-def adapt_file_to_loss(source: File, task: str, loss: str = "") -> Data:
+def adapt_file_to_loss(source: File, task: str, loss: str = "", inspects_text: bool = True) -> Data:
     """Return a source that reads the targets as the classes or quantities that the model's loss needs.
 
     ``task`` is the name of the task component, and ``loss`` that of its loss. ``loss`` is empty if the task takes both
-    kinds of targets, and in runs of earlier formats.
+    kinds of targets, and in runs of earlier formats. ``inspects_text`` is the field of ``ReadOptions``.
     """
     target_options = source._target_options
     if source._infers_target_kind and not target_options.requires_quantities:
@@ -309,7 +309,7 @@ def adapt_file_to_loss(source: File, task: str, loss: str = "") -> Data:
             target_options = target_options._replace(kind="classes")
         elif loss in SQUARED_LOSSES:
             target_options = target_options._replace(only_two_classes=True)
-    return _Adapted(source, source.reading._replace(loss=task), target_options)
+    return _Adapted(source, source.reading._replace(loss=task, inspects_text=inspects_text), target_options)
 
 
 def keep_stored_type(source: Data) -> Data | None:

@@ -6,6 +6,7 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables import _parquet
+from dmtl.data.tables.formats import read_file_tables
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.table import ReadOptions
 from tests.support.commands import dmtl as command
@@ -19,6 +20,7 @@ OTHERS = pandas.DataFrame({"site": list("abc") * 20, "y": X @ [1.0, -2.0, 0.5] +
 ROWS = OTHERS.assign(e=list(X))
 SPREAD = OTHERS.assign(**dict(zip(NAMES, X.T, strict=True)))
 FIXED = arrow.table(OTHERS).append_column("e", arrow.FixedSizeListArray.from_arrays(X.ravel(), 3))
+TENSORS = arrow.table(OTHERS).append_column("e", arrow.FixedShapeTensorArray.from_numpy_ndarray(X))
 OPTIONS = ReadOptions("site", ("y",))
 
 
@@ -40,6 +42,8 @@ FRAMES = {
     "tensors": lambda: ROWS.assign(e=to_tensors()),
     "pandas on arrow": lambda: FIXED.to_pandas(types_mapper=pandas.ArrowDtype),
     "arrow": lambda: FIXED,
+    "arrow tensors": lambda: TENSORS,
+    "polars tensors": lambda: to_polars(TENSORS),
     "polars list": lambda: to_polars(arrow.table(ROWS)),
     "polars array": lambda: to_polars(FIXED),
 }
@@ -63,7 +67,7 @@ def test_a_fit_equals_that_of_separate_columns_and_predicts_from_either_form(mod
         assert np.array_equal(model.predict(rows), expected)
 
 
-@pytest.mark.parametrize("kind", [kind for kind in FRAMES if kind != "arrow"])
+@pytest.mark.parametrize("kind", [kind for kind in FRAMES if not kind.startswith("arrow")])
 def test_an_estimator_takes_a_column_of_vectors(kind):
     def predict(x):
         return dmtl.MultiTaskRegressor("local").fit(x, OTHERS.y, OTHERS.site).predict(x, OTHERS.site)
@@ -92,6 +96,22 @@ def test_a_run_reads_predicts_and_continues_from_a_file(suffix, tmp_path, monkey
         predictions.append(command("predict", name, "--data", path).stdout)
     assert predictions[0] == predictions[1]
     assert len(predictions[0].splitlines()) == 61
+
+
+@pytest.mark.parametrize("suffix", ["parquet", "feather"])
+@pytest.mark.parametrize("rows", [FIXED, TENSORS], ids=["lists", "tensors"])
+def test_a_file_from_a_frame_that_arrow_backs_is_read(rows, suffix, tmp_path):
+    rows = rows.append_column("ward", arrow.array(["inner", "outer"] * 30).dictionary_encode())
+    getattr(rows.to_pandas(types_mapper=pandas.ArrowDtype), f"to_{suffix}")(path := tmp_path / f"rows.{suffix}")
+    (table,) = read_file_tables(path, OPTIONS)
+    assert np.array_equal([table.columns[name] for name in NAMES], X.T)
+    assert table.categorical == ("ward",)
+
+
+def test_a_process_without_rows_finds_the_length_of_tensors(tmp_path):
+    pytest.importorskip("pyarrow.parquet").write_table(TENSORS, path := tmp_path / "rows.parquet", row_group_size=20)
+    (table,) = read_file_tables(path, OPTIONS._replace(keep=lambda task: False))
+    assert list(table.columns) == ["site", "y", *NAMES]
 
 
 @pytest.mark.parametrize(

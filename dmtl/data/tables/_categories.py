@@ -6,7 +6,9 @@ sites only if enough of its rows have that text.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from itertools import product
 
 import msgspec
 import numpy as np
@@ -16,12 +18,13 @@ from dmtl._inputs.cells import NUMBERS, classify_cell, is_quantity
 from dmtl._inputs.text import make_natural_key
 from dmtl.data._disclosure import Gate, SharedError
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, as_names
+from dmtl.data.tables.columns import Seen, as_names, check_consistent_spelling, normalise_category
 from dmtl.data.tables.table import ReadOptions, Table, Text
 
 __all__ = [
     "MAX_CODES",
     "agree_on_categories",
+    "check_spellings",
     "count_rare_category_rows",
     "has_quantities",
     "is_group_a_feature",
@@ -100,6 +103,37 @@ def _list_levels(column: Text, cell_counts: Seen, gate: Gate) -> _Levels:
     frequent_texts = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
     is_quantitative = len(frequent_texts) < len(column.values) and has_quantities({*column.values} - {""}, cell_counts)
     return _Levels(sorted(frequent_texts)[: MAX_CATEGORIES + 2], is_quantitative)
+
+
+def check_spellings(
+    sources: Sources,
+    tables: Sequence[Table],
+    columns: Sequence[str],
+    names: Sequence[str],
+    options: ReadOptions,
+    key: Callable[[str], Hashable] = normalise_category,
+) -> None:
+    """Raise ConfigError at a cell with the rarer of two spellings among the agreed ``names``. All ranks must call this.
+
+    The usual spelling is that of the most tables, and then of the most rows.
+    """
+    key_counts = Counter(map(key, names))
+    variants = [name for name in names if key_counts[key(name)] > 1]
+    if not variants or all(map(options.is_exact, columns)):
+        return
+
+    def count_rows(table: Table) -> dict[str, int]:
+        texts = [table.get_text_column(column) for column in columns if column in table.columns]
+        rows = Counter(text.values[code] for text in texts for code in text.codes.tolist())
+        return {name: rows[name] for name in variants if rows[name] >= sources.gate.min_count}
+
+    answers = sources.ask(f"spellings of {columns[0]}", tables, count_rows, dict[str, int])
+    variants.sort(key=lambda name: (len(counts := [rows[name] for rows in answers if name in rows]), sum(counts)))
+    usual_spellings = {key(name): name for name in variants}.values()
+    for table, column in product(tables, columns):
+        if column in table.columns:
+            texts = table.get_text_column(column)
+            check_consistent_spelling(table, column, texts, variants[::-1], options, key, usual_spellings)
 
 
 def count_rare_category_rows(

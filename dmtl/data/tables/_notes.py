@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, classify_cell, is_date
 from dmtl._inputs.text import quote_names
 from dmtl.data.tables._categories import MAX_CODES
+from dmtl.data.tables._vectors import MIN_LIST_LENGTH
 from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import IDENTIFIER, ReadOptions, quote_cell
@@ -69,6 +71,11 @@ def _describe_categories(name: str, texts: Sequence[str], cell_counts: Seen, opt
     if word := next((word for word in ("NA", "None") if word in texts), ""):
         advice = advise("data.gaps", (*options.gaps, word), "; {} makes it a missing value")
         yield f"{word} is a category of {name!r}" + advice
+    if len(texts) > MAX_CODES and re.fullmatch(r"\[ ?-?\d.*\]", example) and not options.is_exact(name):
+        yield (
+            f"the lists in {name!r} are categories; as features, all need the same length of {MIN_LIST_LENGTH} or more"
+            + ", and a formula takes them only by its dot" * bool(options.formula)
+        )
     if len(texts) > 1 and all(map(is_date, texts)):
         yield (
             f"each date in {name!r} is a category, so the error on other dates can be far above the measured one"

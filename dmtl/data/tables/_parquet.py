@@ -117,7 +117,7 @@ def _measure_vectors(file: Any, wanted_columns: Sequence[str], options: ReadOpti
     """Return the length of the first vector in each column of lists, so that all batches and processes agree on it."""
     lengths = {}
     for field, name in zip(file.schema_arrow, options.normalise_names(file.schema_arrow.names), strict=True):
-        if field.name in wanted_columns and hasattr(field.type, "value_field"):
+        if field.name in wanted_columns and hasattr(getattr(field.type, "storage_type", field.type), "value_field"):
             batches = file.iter_batches(64, columns=[field.name])
             lengths[name] = measure_first_vector(cell.as_py() for batch in batches for cell in batch[0].drop_null())
     return lengths

@@ -15,6 +15,7 @@ def follow_schema(options: ReadOptions, schema: Schema) -> ReadOptions:
     return options._replace(
         model=schema,
         by_codes=schema.by_codes,
+        inspects_text=schema.inspects_text,
         text=tuple(dict.fromkeys((*schema.text, *options.text))),
         gaps=tuple(dict.fromkeys((*schema.gaps, *options.gaps))),
         names=(*options.names, *schema.categories, *labelled_columns),

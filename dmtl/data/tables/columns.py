@@ -6,7 +6,7 @@ A gap is a missing value. A number is ambiguous if its value depends on the deci
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import msgspec
@@ -19,6 +19,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import TableError
 from dmtl.data.optional import import_optional_module
+from dmtl.data.tables._vectors import measure_lists
 from dmtl.data.tables.table import ReadOptions, Rules, Table, Text, quote_cell
 
 __all__ = [
@@ -56,6 +57,8 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     """Whether some number contains a comma."""
     declared: bool = False
     """Whether a file declares the column to be categorical."""
+    list_length: int = 0
+    """The length of the lists of numbers that all cells with a value hold as text, or else 0."""
 
     @property
     def is_empty(self) -> bool:
@@ -63,6 +66,7 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
         return not (self.numbers or self.texts or self.truths)
 
     def __add__(self, other: Seen) -> Seen:
+        lengths = {part.list_length for part in (self, other) if not part.is_empty}
         return Seen(
             *(self.numbers + other.numbers, self.texts + other.texts, self.truths + other.truths),
             self.gaps + other.gaps,
@@ -71,6 +75,7 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
             "".join(mark for mark in MARKS if mark in self.marks or mark in other.marks),
             self.commas or other.commas,
             self.declared or other.declared,
+            lengths.pop() if len(lengths) == 1 else 0,
         )
 
 
@@ -102,6 +107,7 @@ def count_cells(table: Table, name: str, options: ReadOptions) -> Seen:
         padded=bool(kind_counts[Kind.PADDED]),
         marks="".join(mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if kind_counts[kind]),
         commas=any(kind_counts[kind] for kind in MARKED) and any("," in value for value in column.values),
+        list_length=measure_lists(table, name, options) if kind_counts[Kind.TEXT] else 0,
     )
 
 
@@ -292,10 +298,12 @@ def check_consistent_spelling(
     names: Iterable[str],
     options: ReadOptions,
     key: Callable[[str], Any] = normalise_category,
+    accepted: Collection[str] = (),
 ) -> None:
     """Raise ConfigError if a value of a column has several spellings among the ``names`` of all tables.
 
-    Two names are spellings of one value if they have the same ``key``. A column that is taken literally is not checked.
+    Two names are spellings of one value if they have the same ``key``. The ``accepted`` spellings are not refused, and
+    a column that is taken literally is not checked.
     """
     if options.is_exact(name):
         return
@@ -305,7 +313,8 @@ def check_consistent_spelling(
     variants_by_spelling = {
         spelling: variants for variants in spellings.values() if len(variants) > 1 for spelling in variants
     }
-    if conflicting_codes := [code for code, value in enumerate(column.values) if value in variants_by_spelling]:
+    refused_spellings = variants_by_spelling.keys() - accepted
+    if conflicting_codes := [code for code, value in enumerate(column.values) if value in refused_spellings]:
         rarest_code = min(conflicting_codes, key=np.bincount(column.codes).__getitem__)
         cell = column.values[rarest_code]
         other_spelling = next(spelling for spelling in variants_by_spelling[cell] if spelling != cell)

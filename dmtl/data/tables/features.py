@@ -242,7 +242,7 @@ def _encode_categories(
     index = {"": MISSING_CATEGORY} | {category: number for number, category in enumerate(categories)}
     unknown_values = [value for value in column.values if value not in index]
     if not (options.features or options.stored):
-        check_consistent_spelling(table, name, column, [*categories, *unknown_values], options)
+        check_consistent_spelling(table, name, column, [*categories, *unknown_values], options, accepted=categories)
     elif unknown_values:
         matched_categories = _match_unseen_texts(table, name, unknown_values, categories, options, notes)
         index |= {value: index[category] for value, category in matched_categories.items()}

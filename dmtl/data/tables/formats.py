@@ -25,6 +25,7 @@ from dmtl.data.tables._labels.cells import recode_for_model
 from dmtl.data.tables._logged import detect_log_format, explain_several_tables, read_logged_table
 from dmtl.data.tables._parquet import list_parquet_columns, read_parquet
 from dmtl.data.tables._typed_files import read_feather, read_spss, read_stata
+from dmtl.data.tables._vectors import spread_lists
 from dmtl.data.tables.arrays import is_libsvm, list_leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
 from dmtl.data.tables.delimited import list_text_columns, read_delimited
 from dmtl.data.tables.streams import (
@@ -91,6 +92,7 @@ def read_file_tables(path: Path, how: ReadOptions) -> list[Table]:
         columns = {name: _convert_strings(path, column, how) for name, column in table.columns.items()}
         table = table._replace(columns=columns, number=table.number or number)
         table = table.rename_columns(how.named_columns, how.rules)
+        table = spread_lists(table, how.count_vector_positions(table.columns), how)
         if how.by_codes:
             table = _convert_categories(recode_for_model(table, how), how)
         if how.task in table.columns or not (how.keep and table.name) or how.keep(table.name):

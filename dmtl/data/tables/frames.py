@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
@@ -49,7 +50,7 @@ def frame_table(
             raise ConfigError(f"{source!r} has two columns with the name {quote_cell(name)}. Rename one.")
         elif length and name not in unused_names:
             origin = "that of the model" if name in model_lengths else "the first one"
-            positions = spread_vectors(table, name, series, length, origin)
+            positions = spread_vectors(table, name, series.dropna(), series.notna(), length, origin)
             if clashes := positions.keys() & columns.keys():
                 raise ConfigError(f"{source!r} has two columns with the name {quote_cell(min(clashes))}. Rename one.")
             columns |= positions
@@ -130,7 +131,7 @@ def _convert_polars(pandas: Any, series: Any) -> Any:
         return pandas.Categorical(series.to_numpy())
     if kind in ("Int64", "UInt64") and series.null_count():
         return pandas.arrays.IntegerArray(series.fill_null(0).to_numpy(), series.is_null().to_numpy())
-    if kind in ("Struct", "Array", "List", "Int128", "UInt128"):
+    if kind in ("Struct", "Array", "List", "Extension", "Int128", "UInt128"):
         return pandas.Series(series.to_list(), dtype=object)
     return series.to_numpy()
 
@@ -141,8 +142,9 @@ def _convert_arrow(pandas: Any, rows: Any) -> Any:
     dtype_by_arrow_type = {
         column.type: nullable_dtypes.get(str(column.type)) for column in rows.columns if column.null_count
     }
-    frame = rows.to_pandas(
-        types_mapper=dtype_by_arrow_type.get if any(dtype_by_arrow_type.values()) else None, split_blocks=True
+    frame = _forget_unknown_dtypes(pandas, rows).to_pandas(
+        types_mapper=dtype_by_arrow_type.get if any(dtype_by_arrow_type.values()) else None,
+        split_blocks=not any(hasattr(field.type, "storage_type") for field in rows.schema),  # It fails for tensors.
     )
     for name in {*list_categorical_columns(rows.schema)}.intersection(frame.columns):
         series = frame[name]
@@ -154,6 +156,17 @@ def _convert_arrow(pandas: Any, rows: Any) -> Any:
         elif series.dtype.kind in "iuf" and (series.dropna() % 1 == 0).all():  # Parquet stores these as plain numbers.
             frame[name] = series.convert_dtypes().astype("string").astype("category")
     return frame
+
+
+def _forget_unknown_dtypes(pandas: Any, rows: Any) -> Any:
+    """Return an Arrow table without the stored names of dtypes that pandas writes but cannot parse, as of its lists."""
+    metadata = rows.schema.pandas_metadata
+    for column in (metadata or {}).get("columns", ()):
+        try:
+            pandas.api.types.pandas_dtype(column["numpy_type"])
+        except (TypeError, ValueError, NotImplementedError):
+            column["numpy_type"] = "object"
+    return rows.replace_schema_metadata({"pandas": json.dumps(metadata)}) if metadata else rows
 
 
 def _split_levels(text: bytes) -> list[str]:

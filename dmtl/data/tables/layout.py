@@ -139,6 +139,7 @@ def _split_into_records(path: str, lines: Sequence[str], stated_separator: str) 
 def _guess_separator(path: str, text: str) -> str:
     """Return the separator that fits a text best, ignoring the contents of quoted cells."""
     text = _QUOTED.sub(lambda cell: "0" if classify_cell(cell[0][1:-1].strip()) in NUMBERS else "x", text)
+    text = re.sub(r'"\[[^"]*\Z', "x", text)  # The text may end within an array that NumPy has printed on many lines.
     candidates = [mark for mark in SEPARATORS if mark in ";," or mark in text]
     lines = text.split("\n")
     return max(candidates, key=lambda mark: _score_separator(_parse_records(path, lines, mark), mark))

@@ -22,6 +22,7 @@ from dmtl.data._disclosure import Gate, TableError
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import stack_matrices
 from dmtl.data.tables._advice import advise_target, explain_missing_task_column
+from dmtl.data.tables._categories import check_spellings
 from dmtl.data.tables._counted_rows import drop_uncounted_rows
 from dmtl.data.tables._formula.agreement import apply_formula, apply_offset, select_columns
 from dmtl.data.tables._labels.agreement import describe_labels, name_categories, name_classes
@@ -31,7 +32,7 @@ from dmtl.data.tables._row_values import read_exposure, read_weights
 from dmtl.data.tables._single_sites import MIN_SITES_TO_OUTVOTE, count_sites_later, keep_two_classes
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables._totals import has_totals, read_success_rates, split_outcomes
-from dmtl.data.tables.columns import as_numbers, check_consistent_spelling
+from dmtl.data.tables.columns import as_numbers
 from dmtl.data.tables.features import compute_features, find_feature_array, list_feature_names
 from dmtl.data.tables.layout import TOTAL_LABELS
 from dmtl.data.tables.schema import Schema
@@ -71,7 +72,10 @@ def build_pool(
         if classes != y.classes:
             y = y._replace(classes=classes, notes=[*y.notes[:-1], describe_classes(options, classes, len(classes))])
     task_column = Text.from_parts([_read_task_column(table, options) for table in tables])
-    notes += _check_task_names(tables, tasks or task_column.values, options)
+    task_names = tasks or task_column.values
+    if tasks or any(options.task in table.columns for table in tables):  # Sites do not share their ``task_names``.
+        check_spellings(sources, tables, [options.task], task_names, options, normalise_task_name)
+    notes += _describe_task_names(task_names)
 
     values, row_tasks = _stack_targets(y, task_column, options.targets)
     is_kept = _choose_rows(values, row_tasks, min_rows, tables[0].location, notes)
@@ -223,14 +227,8 @@ def _read_special_columns(tables: Sequence[Table], schema: Schema, options: Read
     return columns
 
 
-def _check_task_names(tables: Sequence[Table], names: Sequence[str], options: ReadOptions) -> list[str]:
-    """Return notes on suspicious task names; raise ConfigError if two names differ only in their spelling."""
-    if len({*map(normalise_task_name, names)}) < len(names):
-        for table in tables:
-            if options.task in table.columns:
-                check_consistent_spelling(
-                    table, options.task, table.get_text_column(options.task), names, options, normalise_task_name
-                )
+def _describe_task_names(names: Sequence[str]) -> list[str]:
+    """Return notes on suspicious task names."""
     notes = []
     if totals := [name for name in names if fold_name(name.rpartition(" ")[2]) in TOTAL_LABELS]:
         notes.append(f"{quote_cell(totals[0])} is read as a task; remove its rows if they sum up others")

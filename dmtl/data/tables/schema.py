@@ -60,6 +60,8 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     """``by_codes`` and ``sheet`` are the settings of ``data.File``."""
     codebooks: dict[str, Codebook] = {}
     """The value labels and the missing-value codes of each column that has any."""
+    inspects_text: bool = False
+    """The read option of that name."""
 
     def get_codebook(self, name: str) -> Codebook:
         """Return the value labels and missing-value codes of a column, which may be empty."""

@@ -10,7 +10,7 @@ import os
 import sys
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Any
@@ -30,6 +30,7 @@ __all__ = [
     "explain_encoding",
     "get_format_suffix",
     "is_parquet",
+    "is_utf8_despite",
     "open_bytes",
     "open_text",
     "strip_suffixes",
@@ -119,6 +120,20 @@ def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
             raise explain_encoding(path, actual_encoding.upper()) from None
 
 
+def is_utf8_despite(path: Path, encoding: str) -> bool:
+    """Return whether a file is valid UTF-8, whose characters ``encoding`` would split or whose lines it would join.
+
+    Validity alone proves too little, since many characters of GBK or Shift JIS are also one character of UTF-8.
+    """
+    is_misread = False
+    with suppress(UnicodeError, LookupError), open_bytes(path) as file, io.TextIOWrapper(file, "utf-8") as stream:
+        while (text := stream.read(BLOCK_BYTES)) and "\0" not in text:
+            other_text = text.encode().decode(encoding, "replace")
+            is_misread |= len(other_text) > len(text) or other_text.count("\n") < text.count("\n")
+        return is_misread and not text
+    return False
+
+
 def choose_encoding(path: Path, texts: Sequence[bytes], fallback: str) -> str:
     """Return utf-8 if all texts are valid in it, or else ``fallback``; raise ConfigError if both fail."""
     content = b"\n".join(texts)
@@ -137,7 +152,7 @@ def explain_encoding(path: Path, encoding: str) -> EncodingError:
     """Return the error for a file that is not in this encoding."""
     return EncodingError(
         f"{str(path)!r} is not in {encoding}. Name its encoding, such as "
-        + advise("data.encoding", "latin-1")
+        + advise("data.encoding", "latin-1" if encoding == "CP1252" else "cp1252")
         + "; Windows writes cp1252 in western Europe and gbk in China."
     )
 

@@ -11,12 +11,13 @@ rules allow. Sums and unions do not depend on how rows are divided among tables 
 own tables the same questions, so all back ends reach the same schema. A run that continues another takes columns and
 categories from the stored schema, and does not ask the second question.
 
-Nothing here refuses a cell. A column of uncertain type is declared to hold numbers, and the rank that has the first
-text in it reports that cell when it computes its features.
+A column of uncertain type is declared to hold numbers, and the rank that has the first text in it reports that cell
+when it computes its features.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from types import MappingProxyType
@@ -30,6 +31,7 @@ from dmtl.data._disclosure import SharedError
 from dmtl.data.sparse import is_sparse
 from dmtl.data.tables._categories import (
     agree_on_categories,
+    check_spellings,
     count_rare_category_rows,
     has_quantities,
     is_group_a_feature,
@@ -39,6 +41,7 @@ from dmtl.data.tables._labels.agreement import Declarations, find_labelled_colum
 from dmtl.data.tables._marks import add_decimal_marks, assign_marks, collect_proven_marks, merge_marks_by_separator
 from dmtl.data.tables._notes import describe_schema, quote_names
 from dmtl.data.tables._sources import Sources
+from dmtl.data.tables._vectors import spread_lists
 from dmtl.data.tables.columns import Seen, count_cells, normalise_category
 from dmtl.data.tables.features import find_feature_array
 from dmtl.data.tables.schema import Schema
@@ -94,8 +97,16 @@ def agree_on_schema(
     call this function.
     """
     role_options = options._replace(group=NONE) if is_group_a_feature(sources, tables, options) else options
-    surveys = _gather_surveys(sources, tables, role_options)
+    surveys = _gather_surveys(sources, tables, role_options, "columns")
     counts = _sum_counts(surveys)
+    if list_lengths := {name: count.list_length for name, count in counts.items() if count.list_length > 0}:
+        tables = [spread_lists(table, list_lengths, options) for table in tables]
+        surveys = _gather_surveys(sources, tables, role_options, "columns of vectors")
+        counts = _sum_counts(surveys)
+
+    def read_spread(read_options: ReadOptions) -> list[Table]:
+        return [spread_lists(table, list_lengths, options) for table in read_again(read_options)]
+
     schema, empty_columns = _choose_columns(surveys, counts, role_options)
     _check_same_columns(surveys, empty_columns, options)
     _check_named_columns_exist(surveys, tables, options)
@@ -119,8 +130,10 @@ def agree_on_schema(
             if (options.onehot or name in options.text) and is_likely_text(counts[name], options)
         ]
         text_columns = [*categorical_candidates, *(name for name in options.targets if counts[name].texts)]
-        tables = _align_tables(tables, surveys[0].columns, text_columns, options, read_again)
+        tables = _align_tables(tables, surveys[0].columns, text_columns, options, read_spread)
         categories = agree_on_categories(sources, tables, categorical_candidates, counts, options)
+        for name in () if options.formula else categories:  # A formula checks the columns whose levels it encodes.
+            check_spellings(sources, tables, [name], categories[name], options)
         for name in categories.keys() & labelled_columns:
             categories[name] = tuple(sorted(categories[name], key=_make_code_sort_key))
         for name, row_count in count_rare_category_rows(sources, tables, categories, counts, options).items():
@@ -133,9 +146,9 @@ def agree_on_schema(
     return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes, labelled=labelled_columns)
 
 
-def _gather_surveys(sources: Sources, tables: Sequence[Table], options: ReadOptions) -> list[_Survey]:
+def _gather_surveys(sources: Sources, tables: Sequence[Table], options: ReadOptions, topic: str) -> list[_Survey]:
     """Return the survey of every table, with the column names spelt as in the first table."""
-    surveys = sources.ask("columns", tables, lambda table: _survey_table(table, sources, options), _Survey)
+    surveys = sources.ask(topic, tables, lambda table: _survey_table(table, sources, options), _Survey)
     aligned_surveys = []
     for survey in surveys:
         spelling = options.match_names(survey.columns, surveys[0].columns)
@@ -238,6 +251,7 @@ def _choose_columns(
         separator=options.separator,
         bare_gaps=any(survey.bare_gaps for survey in surveys),
         by_codes=options.by_codes,
+        inspects_text=options.inspects_text,
         sheet=options.sheet if options.by_codes else "",
     )
     return schema, empty_columns
@@ -321,8 +335,9 @@ def _agree_on_marks(
 
 
 def _check_same_columns(surveys: Sequence[_Survey], empty_columns: Collection[str], options: ReadOptions) -> None:
-    """Raise ConfigError if a table lacks a target, or differs from the first in its columns or its array's width."""
-    first_survey = surveys[0]
+    """Raise ConfigError if a table lacks a target, or differs from the first with the usual columns."""
+    header_counts = Counter(frozenset(survey.columns) for survey in surveys)
+    first_survey = max(surveys, key=lambda survey: header_counts[frozenset(survey.columns)])
     for survey in surveys:
         if not survey.columns.keys() >= {*options.targets}:
             raise SharedError(f"{escape_controls(survey.place)} has other targets than this rank. Make them alike.")

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import Kind, classify_cell
-from dmtl._inputs.text import escape_controls, fold_name, normalise_name, quote_cell
+from dmtl._inputs.text import escape_controls, fold_name, normalise_name, parse_names, quote_cell
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
 from dmtl.data._disclosure import TableError
@@ -276,6 +276,8 @@ class ReadOptions(NamedTuple):
     """The names of the model's tasks or classes, keyed by their column."""
     site: str = ""
     """The task of all rows if no column names it."""
+    inspects_text: bool = True
+    """Whether lists in text cells can be vectors, and valid UTF-8 overrides ``encoding``, as from format 20 on."""
 
     @property
     def fallback_encoding(self) -> str:
@@ -464,6 +466,9 @@ class Table(NamedTuple):
             advice = advise(f"data.{role}", "NAME", f"Name the {role} with {{}}.") or advice
         if role in ("target", "drop", "text") and close_matches and "+" in close_matches[0]:
             advice = advise(f"data.{role}", (close_matches[0],), "A + joins names, so write {}.")
+        elif role == "target" and "+" in name[1:] and {*parse_names(name)} <= self.columns.keys():
+            guess = ""
+            advice = f"Name one of them. Several targets follow the path: dmtl run --data PATH,target={name}"
         elif role in ("drop", "text"):
             advice = advise(f"data.{role}", None, "Correct the setting {}.")
         # A table without a header has cells in place of names, so the summary lists none.

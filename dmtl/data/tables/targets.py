@@ -18,9 +18,9 @@ from dmtl._inputs.text import escape_controls
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import SharedError, TableError
-from dmtl.data.tables._categories import has_quantities, is_likely_text
+from dmtl.data.tables._categories import check_spellings, has_quantities, is_likely_text
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, as_names, as_numbers, check_consistent_spelling, normalise_category
+from dmtl.data.tables.columns import Seen, as_names, as_numbers, normalise_category
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import ReadOptions, Table, Text, quote_cell
 
@@ -167,6 +167,7 @@ class _TargetReader:
         classes = _name_classes(names, self._asked, self._limit)
         excluded_texts = options.rules.texts_without_class
         index_by_class = {name: float(number) for number, name in enumerate(names) if name not in excluded_texts}
+        check_spellings(self._sources, self._tables, options.targets, [*index_by_class], options)
         y = [self._encode_classes(table, index_by_class) for table in self._tables]
         gap_words = [word for word in ("NA", "None") if word in names][:1]
         notes = [
@@ -319,12 +320,11 @@ class _TargetReader:
             raise SharedError(f"{self._asked.place} holds text{example} and numbers were asked for. Convert it.")
 
     def _encode_classes(self, table: Table, index_by_class: Mapping[str, float]) -> list[Vec]:
-        """Return each target's class indices (m,), with NaN for a text of no class. Variant spellings are refused."""
-        y = []
-        for name, column in zip(self._how.targets, self._columns[id(table)], strict=True):
-            check_consistent_spelling(table, name, column, index_by_class, self._how)
-            y.append(np.array([index_by_class.get(value, np.nan) for value in column.values])[column.codes])
-        return y
+        """Return each target's class indices (m,), with NaN for a text of no class."""
+        return [
+            np.array([index_by_class.get(value, np.nan) for value in column.values])[column.codes]
+            for column in self._columns[id(table)]
+        ]
 
     def _refuse_fractions_as_classes(self) -> None:
         """Raise TableError if classes were asked for. The caller has found that some targets have fractions."""

@@ -29,7 +29,11 @@ from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.placement import agree_on_placement
 from dmtl.experiment.specs import Spec, complete_spec, describe_as_spec, make_from_spec, make_optional
 from dmtl.experiment.stages._seating import Seating, Seats, list_codes
-from dmtl.formats.table import FIRST_FORMAT_WITH_STATED_TARGETS, FIRST_FORMAT_WITH_TASK_DIGESTS
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_STATED_TARGETS,
+    FIRST_FORMAT_WITH_TASK_DIGESTS,
+    FIRST_FORMAT_WITH_TEXT_VECTORS,
+)
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph, Links, to_links
 from dmtl.tasks._row_values import check_row_value_support
@@ -247,12 +251,14 @@ def _adapt_source(data: Data, config: Config, earlier_run: EarlierRun | None) ->
         return data
     if earlier_run and earlier_run.schema and data.reading.rules.has_schema:
         return adapt_file_to_schema(data, earlier_run.schema, earlier_run.classes)
+    inspects_text = get_true_format(config) >= FIRST_FORMAT_WITH_TEXT_VECTORS
     if not config.task:
-        return data
+        return data if inspects_text else adapt_file_to_loss(data, "", "", inspects_text)
     from dmtl.data._images.targets import get_loss_name
 
     decides_targets = get_true_format(config) >= FIRST_FORMAT_WITH_STATED_TARGETS
-    return adapt_file_to_loss(data, config.task["name"], get_loss_name(config.task) if decides_targets else "")
+    loss = get_loss_name(config.task) if decides_targets else ""
+    return adapt_file_to_loss(data, config.task["name"], loss, inspects_text)
 
 
 def _adapt_image_source(data: Data, config: Config) -> Data:

@@ -239,7 +239,7 @@ def _check_headerless_columns(table: Table, schema: Schema) -> None:
 
     Only columns after the features may be missing.
     """
-    count = len(table.columns)
+    count = table.numbered
     if count != schema.numbered and any(name.isdecimal() and int(name) <= count for name in schema.targets):
         raise ConfigError(
             f"{table.location} has {count} columns and no header, and the data of the run had {schema.numbered}. "

@@ -20,6 +20,7 @@ from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data._disclosure import SharedError, TableError
+from dmtl.data.tables._categories import check_spellings
 from dmtl.data.tables._formula.coding import count_deciding_tasks, encode_terms
 from dmtl.data.tables._formula.expressions import Column, Learner, parse_expression, walk_expression
 from dmtl.data.tables._formula.sample import AgreedSample
@@ -173,6 +174,8 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, options: ReadOptions) -
         return tree.first_levels is not None or not is_numeric
 
     columns = {factor: factor.name for factor in factors if is_categorical(factor.tree)}
+    for name in dict.fromkeys(columns.values()):
+        check_spellings(sources, agreement.tables, [name], schema.get_codes(name), options)
     boolean_columns = {
         name for name, count in agreement.counts.items() if count.truths and not (count.numbers or count.texts)
     }
