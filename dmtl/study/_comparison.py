@@ -204,7 +204,6 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
 
 def _advise_equal_steps(owner: str, key: str, values: Sequence[tuple[Planned, str]]) -> str:
     """Return how to give a method one step size or penalty parameter, if its default differs on the same data."""
-    values = [(run, value) for run, value in values if (key, value) != ("step_size", _ABSENT)]  # Exact solves lack it.
     is_unequal = _has_difference_within_group([((run.seed, run.labels.get("data")), value) for run, value in values])
     if not (is_unequal and owner.startswith("algorithm ") and key in _STEP_SETTINGS):
         return ""
