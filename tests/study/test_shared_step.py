@@ -63,5 +63,5 @@ def test_a_method_keeps_its_step_size_if_only_another_one_has_a_screen(settings)
     runs = dmtl.run_study(over=over, topology="complete", seeds=1, format=19, **settings).runs
     losses = runs.groupby("algorithm").loss.mean()
     assert np.isfinite(losses["laplacian/median"])
-    single_loss = dmtl.simulate("complete", algorithm="diffusion", **settings).history["loss"][-1].mean()
+    single_loss = dmtl.simulate("complete", algorithm="diffusion", format=19, **settings).history["loss"][-1].mean()
     assert losses["diffusion"] == pytest.approx(single_loss)
