@@ -79,6 +79,7 @@ def measure_run(sites: dict[str, np.ndarray], run: str, seed: int) -> tuple[floa
         scores = score_baseline(method == "pooled", **sites)
     else:
         settings = METHODS[method] | ({"byzantine": attackers, "attack": attack} if attack else {})
+        settings["truthful_scales"] = False
         with tempfile.TemporaryDirectory() as folder:
             np.savez(f"{folder}/rows.npz", **sites)
             settings |= {"data": f"{folder}/rows.npz", "every": 10**6, "twin": False, "baseline": False}

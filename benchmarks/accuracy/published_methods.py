@@ -64,7 +64,7 @@ def measure_row(method: str, names: Sequence[str], seed: int) -> list[str]:
     variants = (
         {},
         {"tune": TUNED_SETTINGS[method]} if method in TUNED_SETTINGS else None,
-        {"byzantine": attackers, "attack": "alie", "screen": "auto"},
+        {"byzantine": attackers, "attack": "alie", "screen": "auto", "truthful_scales": False},
     )
     runs = [
         [("", 0.0) if settings is None else measure_cell(name, seed, method, **settings) for settings in variants]

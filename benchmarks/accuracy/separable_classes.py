@@ -57,7 +57,7 @@ def measure_errors(name: str, seed: int, method: str, attack: str, har: Path | N
     with tempfile.TemporaryDirectory() as folder:
         settings = draw_data(name, seed, Path(folder, "rows.npz"), har)
         if attack != "none":
-            settings |= {"byzantine": attackers, "attack": attack}
+            settings |= {"byzantine": attackers, "attack": attack, "truthful_scales": False}
         result = dmtl.simulate(
             "random-regular:d=6", algorithm=method, seed=seed, every=10**6, twin=False, baseline=False, **settings
         )

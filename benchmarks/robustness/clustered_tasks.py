@@ -42,6 +42,7 @@ def measure_cell(seeds: list[int], **settings: Any) -> str:
     """Return the mean and the largest test error of the honest ranks."""
     attackers = ATTACKERS if settings.get("attack") else []
     settings |= {"byzantine": attackers or None, "every": 10**6, "twin": False, "baseline": False}
+    settings["truthful_scales"] = False
     summaries = (dmtl.simulate("complete", seed=seed, **settings).summary() for seed in seeds)
     errors = np.delete([summary.filter(["test_rmse", "test_error"]) for summary in summaries], attackers, axis=1)
     return f"{errors.mean():.3f} ({errors.max():.2f})"

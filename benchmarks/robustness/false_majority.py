@@ -65,8 +65,8 @@ def measure(name: str, seed: int, method: str) -> dict[tuple[int, str], float]:
     is_known = table.groupby("task").cumcount() < SETS[name][-1]
     new = table[~is_known & (table.task < HONEST)]
 
-    def test(rows: pd.DataFrame, algorithm: str = method, **options: str) -> float:
-        options |= {"algorithm": algorithm, "loss": "least-squares"}
+    def test(rows: pd.DataFrame, algorithm: str = method, **options: str | bool) -> float:
+        options |= {"algorithm": algorithm, "loss": "least-squares", "truthful_scales": False}
         model = dmtl.fit(rows.sort_values("task"), "y", "task", folds=0, topology="complete", **options)
         return float(np.mean((model.predict(new.drop(columns="y")) - new.y) ** 2))
 

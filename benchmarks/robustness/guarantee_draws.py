@@ -78,7 +78,8 @@ def make_settings(draw: Draw, size: float, rounds: int) -> dict[str, Any]:
         **({"slow": "3:5x", "max_age": 3} if draw["asynchrony"] == "slow rank" else {}),
     }
     common = {"ranks": RANKS, "byzantine": [*BYZANTINE], "rounds": rounds, "eval_every": rounds // 10, "twin": False}
-    return {name: value for name, value in settings.items() if value} | common | {"seed": int(draw["seed"])}
+    common |= {"seed": int(draw["seed"]), "truthful_scales": False}
+    return {name: value for name, value in settings.items() if value} | common
 
 
 def list_pairs(draw: Draw) -> set[Any]:

@@ -71,7 +71,7 @@ def measure_error(settings: Settings, attackers: Sequence[int]) -> float:
 def measure_ratio(draw: Settings, method: Settings, attacks: Sequence[str]) -> float:
     """Return the error of a method over that of learning alone, under the worst of the ``attacks`` if there are any."""
     attackers = np.random.default_rng(draw["seed"]).permutation(RANKS)[: RANKS // 5].tolist() if attacks else []
-    settings = {"topology": SIX_NEIGHBOURS, "force": True} | method | draw
+    settings = {"topology": SIX_NEIGHBOURS, "force": True, "truthful_scales": False} | method | draw
     groups = [[{"ranks": sorted(attackers), "attack": attack}] for attack in attacks] or [[]]
     error = max(measure_error(settings | {"byzantine": group}, attackers) for group in groups)
     return error / measure_error(draw | {"algorithm": "local:best=true", "rounds": 1}, attackers)

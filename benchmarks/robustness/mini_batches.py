@@ -121,7 +121,7 @@ def measure_errors(job: dict[str, Any], screen: str, attack: str, seed: int) -> 
         job = job | {"algorithm": "local" + "".join(job["algorithm"].partition(":")[1:])}
     elif attack != "none":
         aimed = TURNS | {"alternate": Alternate(), "late": f"sleeper:t0={job['rounds'] - 20},inner=rewind"}
-        job = job | {"byzantine": attackers, "attack": aimed.get(attack, attack)}
+        job = job | {"byzantine": attackers, "attack": aimed.get(attack, attack), "truthful_scales": False}
     result = dmtl.simulate(screen=screen, seed=seed, every=10**6, twin=False, baseline=False, force=True, **job)
     errors = np.delete(result.summary()["test_error"].to_numpy(), attackers)
     return [errors.mean(), errors.max()]

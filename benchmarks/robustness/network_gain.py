@@ -71,7 +71,7 @@ DEFAULT_ROUNDS = 100
 
 
 def make_nodes(options: str) -> list[dmtl.Node]:
-    words = f"--loss mlp:hidden=32,batch=16 --dtype float32 --force {options}".split()
+    words = f"--loss mlp:hidden=32,batch=16 --dtype float32 --force --set truthful_scales=false {options}".split()
     plan = dmtl.plan(dmtl.load(merge_options(parse_options(words, "dmtl run"))))
     return [plan.node(rank) for rank in range(plan.topology.size)]
 

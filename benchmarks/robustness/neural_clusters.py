@@ -109,7 +109,7 @@ def simulate(graph: nx.Graph, sites: list[Site], seed: int, **settings: Any) -> 
 def measure_run(case: Case, attack: str = "", **settings: Any) -> np.ndarray:
     """Return the error rates of the ranks that never attack."""
     if attack:
-        settings |= {"byzantine": ATTACKERS, "attack": attack, "force": True}
+        settings |= {"byzantine": ATTACKERS, "attack": attack, "force": True, "truthful_scales": False}
     return np.delete(simulate(draw_graph(case), draw_sites(case), case.seed, **settings), ATTACKERS)
 
 

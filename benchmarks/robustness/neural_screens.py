@@ -74,8 +74,9 @@ def measure(settings: dict[str, Any], attack: str, attackers: list[int], seeds: 
     if attack in AIMS:
         attack = f"benchmarks.robustness.neural_screens:InsideGate:aim={attack}"
     byzantine = [] if attack == "none" else [{"ranks": attackers, "attack": attack}]
+    settings = settings | {"byzantine": byzantine, "truthful_scales": False}
     try:
-        runs = [evaluate(settings | {"byzantine": byzantine, "seed": seed}, attackers) for seed in seeds]
+        runs = [evaluate(settings | {"seed": seed}, attackers) for seed in seeds]
     except DivergedError:
         return "diverged"
     return f"{np.mean([rank['test_error'] for run in runs for rank in run]):.3f}"

@@ -101,7 +101,7 @@ def measure_draw(data: Settings) -> Iterator[list[str]]:
         if screen:
             settings["screen"] = screen
         if attackers:
-            settings["byzantine"] = [{"ranks": attackers, "attack": attack}]
+            settings |= {"byzantine": [{"ranks": attackers, "attack": attack}], "truthful_scales": False}
         ratio = measure_error(settings, attackers) / np.delete(local_errors, attackers).mean()
         label = {IMPOSTORS: "impostors", LEAD: "lead"}.get(attack, attack)
         yield [str(data["seed"]), method, topology, str(share), label, f"{ratio:.4g}"]

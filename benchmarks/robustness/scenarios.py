@@ -63,6 +63,7 @@ class Scenario(NamedTuple):
         options = [*self.list_common_options(draw), "--algorithm", self.name_method(), "--topology", self.graph]
         if self.percentage:
             options += ["--byzantine", f"{self.percentage}%@{self.place}", *self.attack.split()]
+            options += ["--set", "truthful_scales=false"]
         return options
 
     def list_common_options(self, draw: int) -> list[str]:

@@ -11,7 +11,7 @@ for the comparison. The score of a screen in a setting is the mean test error of
 attack, and screens are ordered by the mean of their places. Attacks that need real messages, and ``line-search``, which
 takes minutes, are left out. So are ``forge``, ``hug``, ``lure``, ``mirror``, ``push``, ``backdoor``, ``creep``,
 ``edge`` and ``teach``, which aim at particular methods and not at screens, and ``nan`` and ``extreme``, whose messages
-are discarded before any screen sees them.
+are discarded before any screen sees them. Every attacker also claims extreme means and variances before round 0.
 """
 
 from __future__ import annotations
@@ -58,6 +58,7 @@ _COMMON_OPTIONS = {
     "agreement": "trusting",
     "topology": "complete",
     "byzantine": str(BYZANTINE),
+    "truthful_scales": False,
     "rounds": 100,
     "held_out": 0.2,
     "force": True,

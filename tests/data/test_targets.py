@@ -40,6 +40,7 @@ def errors(data, **settings):
         {"task": "mlp:hidden=4", "algorithm": "diffusion:step_size=0.1"},
         {"task": "many:inner=least-squares", "partition": "iid", "ranks": 4},
         {"screen": "median", "topology": "complete", "byzantine": [{"count": 1, "attack": "gaussian"}]},
+        {"screen": "median", "topology": "complete", "byzantine": 1, "truthful_scales": False},
         {"byzantine": [{"count": 1, "poison": "label-flip"}]},
         {"dtype": "float32"},
     ],

@@ -61,6 +61,7 @@ def test_sites_apart_agree_with_the_simulation_and_a_rank_that_returns_with_both
 
 def test_an_attacker_has_no_say_and_blocks_nobody():
     attack = {"features": "auto", "algorithm": "auto", "byzantine": [{"ranks": [0], "attack": "sign-flip"}]}
+    attack["truthful_scales"] = False
     plans, _ = plan_apart(**attack)
     data = plan(parse_config({"data": DATA, "topology": "complete", **attack}), 4)._data
     expected = agree_on_marginals([data._report_marginals(rank) for rank in (1, 2)])

@@ -58,5 +58,6 @@ def test_only_a_real_scale_leads_to_advice_on_the_table(factor, tmp_path):
     rows["site"] = np.arange(240) % 6
     rows.loc[rows.site == 5, "a"] *= factor
     rows.to_csv(tmp_path / "sites.csv", index=False)
-    run = plan_attack("sign-flip", data=f"file:{tmp_path / 'sites.csv'},target=y,task=site", ranks=6, **NEURAL)
+    data = f"file:{tmp_path / 'sites.csv'},target=y,task=site"
+    run = plan_attack("sign-flip", data=data, ranks=6, truthful_scales=False, **NEURAL)
     assert [" in '5' as" in text for text in run.data_warnings()] == [True] * (factor > 1)

@@ -115,6 +115,7 @@ def test_a_table_of_all_tasks_gives_the_same_models_with_chosen_settings(shared_
 def test_ranks_beside_a_two_faced_one_choose_settings_and_end_as_in_one_process(shared_job, tmp_path):
     write_table(tmp_path / "all.csv")
     attack = ("--byzantine", "1,", "--attack", "two-faced", "--screen", "median", "--tune", "l2=0.01:0.1")
+    attack += ("--set", "truthful_scales=false")
     command = ("run", "--data", f"{tmp_path / 'all.csv'},categories=onehot", "--algorithm", "laplacian", *attack)
     done = shared_job(3, *command, "--out", str(tmp_path / "out"))
     assert "chosen by this rank" in done.stderr

@@ -150,7 +150,7 @@ def test_the_classical_model_has_the_same_baseline_as_auto():
 )
 def test_the_baseline_of_a_rank_does_not_depend_on_the_run_beside_it(change):
     expected = list_errors(STATES | {"algorithm": "local:best=true"})
-    recorded = record(STATES | change)
+    recorded = record(STATES | change | {"truthful_scales": False})
     assert [recorded[rank]["test_rmse"] for rank in range(8)] == pytest.approx(expected[:8])
 
 
@@ -235,7 +235,7 @@ def test_ranks_have_the_baseline_of_a_simulation_without_a_further_collective_ca
     source, change, tmp_path, shared_job
 ):
     data = str(tmp_path / write_sites(has_gaps=True)) if source == "file" else source
-    settings = {"data": data, "algorithm": "laplacian", "rounds": 1} | change
+    settings = {"data": data, "algorithm": "laplacian", "rounds": 1, "truthful_scales": False} | change
     scores, calls = zip(*shared_job(4, record_on_ranks, settings), strict=True)
     assert {rank: own[rank] for own in scores for rank in own} == record(settings)
     assert calls[0] == shared_job(4, record_on_ranks, settings | {"baseline": False})[0][1]
