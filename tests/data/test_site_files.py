@@ -68,7 +68,7 @@ def test_the_column_of_tasks_is_found_in_a_first_file_in_utf_8():
         ("女\n", "iso2022-jp", "iso2022-jp", False),
         ("Łask\n", "utf-8", "latin-1", True),
         ("Bern\n", "utf-8", "latin-1", False),
-        ("a,b\n", "utf-16-be", "utf-16-be", False),
+        ("a,上\n", "utf-16-le", "utf-16-le", False),  # This letter has the byte of a line break.
         ("Bern\n" * 4000 + "Zürich\n", "utf-8", "latin-1", True),
         ("Ã©\n" * 4000 + "Zürich\n", "latin-1", "latin-1", False),
     ],

@@ -1,5 +1,7 @@
 """Ranks that each read only their own text file agree on encodings, vectors and the place of a typing error."""
 
+from contextlib import chdir
+
 import numpy as np
 import pytest
 
@@ -10,16 +12,18 @@ from tests.support.runs import final
 pytestmark = pytest.mark.mpi
 
 
-def run_on_own_file(folder, *arguments):
+def run_on_own_file(folder, settings=""):
     from mpi4py import MPI
 
-    return tuple(dmtl(*RUN, "--data", f"{folder}/{'abc'[MPI.COMM_WORLD.rank]}.csv,encoding=cp1252", *arguments))
+    data = f"{'abc'[MPI.COMM_WORLD.rank]}.csv,encoding=cp1252{settings}"
+    with chdir(folder):  # A rank writes its private error into the working folder.
+        return tuple(dmtl(*RUN, "--data", data, "--out", "../mpi"))
 
 
 def test_ranks_reach_the_models_of_one_process(shared_job, tmp_path):
     folder = write_sites(CITIES.assign(e=change(LISTS, "e", range(24), None).e), tmp_path / "sites", b="cp1252")
     clean = write_sites(CITIES.assign(e=change(LISTS, "e", range(24), None).e), tmp_path / "clean")
-    results = shared_job(3, run_on_own_file, folder, "--out", str(tmp_path / "mpi"))
+    results = shared_job(3, run_on_own_file, folder)
     assert [code for code, _, _ in results] == [0] * 3, results
     assert dmtl(*RUN, "--data", f"{clean},min_count=3", "--out", str(tmp_path / "one")).code == 0
     for rank in range(3):
@@ -28,10 +32,10 @@ def test_ranks_reach_the_models_of_one_process(shared_job, tmp_path):
         assert np.array_equal(model, final(tmp_path / "one", rank)["model.x"])
 
 
-@pytest.mark.parametrize("rows", [[50], range(48, 72)], ids=["undisclosed", "disclosed"])
-def test_only_the_file_with_the_rarer_spelling_is_named(rows, shared_job, tmp_path):
+@pytest.mark.parametrize(("rows", "settings"), [([50], ""), (range(48, 72), ""), (range(48, 72), ",formula=y~city")])
+def test_only_the_file_with_the_rarer_spelling_is_named(rows, settings, shared_job, tmp_path):
     folder = write_sites(change(CITIES, "city", rows, "zürich"), tmp_path / "sites")
-    codes, _, errors = zip(*shared_job(3, run_on_own_file, folder, "--out", str(tmp_path / "mpi")), strict=True)
+    codes, _, errors = zip(*shared_job(3, run_on_own_file, folder, settings), strict=True)
     assert codes == (2, 2, 2)
     refusals = [line for line in "".join(errors).splitlines() if "error:" in line]
     assert refusals
