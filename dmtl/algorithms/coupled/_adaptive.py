@@ -10,8 +10,9 @@ Classification takes them from the screened centre. Regression has an exact evid
 scales, equal ones, and those of the proposals' spread.
 
 The result of a rank is the average of all its models so far, each weighted by its evidence, and the first of them is
-the model that it learns alone. So a long run keeps what its early rounds have gained, and a centre that does not fit
-the rows gets no weight. An attacker who knows the rows can forge evidence, so this is no guarantee.
+the model that it learns alone. So a long run keeps what its early rounds have gained. The evidence of a classifier
+overrates a centre that echoes its rows, so it keeps its own model if its neighbours are unlike it; see ``_unlike``. An
+attacker who knows the rows can forge evidence, so all this is no guarantee.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from dmtl.algorithms.coupled._posteriors import (
     count_features,
     make_posterior,
 )
+from dmtl.algorithms.coupled._unlike import are_neighbours_unlike
 from dmtl.core._batched.groups import call_by_branch
 from dmtl.core._batched.ragged import apply_by_length, select_entries
 from dmtl.core._batched.values import collect_objects, each, either, number
@@ -88,6 +90,8 @@ class State(NamedTuple):
     """The number of rounds with a valid message, since the screen first used a neighbour."""
     is_settled: bool = False
     """Whether the mode and the votes hardly moved when they were last computed."""
+    is_unlike: bool = False
+    """Whether the rank keeps the model that it learns alone, because its neighbours learn another task."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +127,9 @@ class AdaptiveGossip(Algorithm[State]):
         apply_edge_weights(mix, inbox, view)
         centre = mix(0)
         is_used = mix._find_used(inbox.valid)
+        if not cast(Likelihood, task).has_noise:
+            is_unlike = each(_check_likeness, state, centre, inbox.messages, inbox.valid, is_used, task)
+            state = state._replace(is_unlike=is_unlike)
         return call_by_branch(self.update, state, centre, inbox.messages, inbox.valid, task, is_used)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
@@ -163,7 +170,7 @@ class AdaptiveGossip(Algorithm[State]):
         repeats = either(is_settled, _SETTLED_PERIOD - state.updates % _SETTLED_PERIOD, 1)
         updates = state.updates + 1
         prior_odds = repeats * _COOPERATION_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3
-        log_weight = log_evidence + each(log, prior_odds)
+        log_weight = either(state.is_unlike, -np.inf, log_evidence + each(log, prior_odds))
         log_total = number(np.logaddexp(state.log_weight, log_weight))
         dtype = state.x.dtype
         state = state._replace(
@@ -223,6 +230,20 @@ class AdaptiveGossip(Algorithm[State]):
             self.posteriors[key] = make_posterior(cast(Likelihood, task), local)
         self.posteriors[key] = self.posteriors[key].rescale(scales)
         return self.posteriors[key]
+
+
+@np.errstate(all="ignore")  # False proposals may overflow.
+def _check_likeness(state: State, centre: Vec, messages: Block, is_valid: Mask, is_used: Mask, task: Task) -> bool:
+    """Return the new ``is_unlike`` of a classifier, which its first update decides.
+
+    A screen that drops neighbours may be finding the rank's cluster, so the check then no longer holds.
+    """
+    if (is_valid != is_used).any():
+        return False
+    if state.updates or not is_valid.any():
+        return state.is_unlike
+    echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_valid) * state.echo
+    return are_neighbours_unlike(task, centre - echo, messages[is_valid, 0])
 
 
 def _propose(state: State, centre: Vec, echo: Vec, task: Task) -> State:

@@ -92,7 +92,8 @@ class Laplacian(Accelerated[State], Accelerable):
     4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
     After 6 and 12 rounds, features with large slopes in c get more of the variance. For least squares the evidence
     decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
-    A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. That is no
+    A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. A classifier
+    keeps the latter if the first proposals predict its rows far worse than its other rows do. That is no
     guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
     The setting serves least squares, logistic and softmax. Other losses, --stream and --private get strength=1 and a
     warning. It is ours, and in neither paper.

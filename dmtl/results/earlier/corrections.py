@@ -30,6 +30,7 @@ from dmtl.experiment.wrappers import has_stream_filters
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_AWAITED_NEWS,
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
+    FIRST_FORMAT_WITH_CLASS_ECHO,
     FIRST_FORMAT_WITH_EMBEDDINGS,
     FIRST_FORMAT_WITH_FILLED_PLACES,
     FIRST_FORMAT_WITH_FULL_FORWARDING,
@@ -398,5 +399,10 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_EMBEDDINGS,
         _has_wide_fits,
         "With few rows of many columns, a chance feature could decide a model, and forgers could erase the gain.",
+    ),
+    Correction(
+        FIRST_FORMAT_WITH_CLASS_ECHO,
+        lambda plan: has_auto_strength(plan.method) and _has_loss(plan, "logistic", "softmax"),
+        "A classifier could borrow from unlike neighbours. It now checks them in its first round.",
     ),
 )

@@ -1,0 +1,80 @@
+"""The check by which a classifier with ``laplacian:strength=auto`` finds that its neighbours learn another task.
+
+The neighbours send a rank's own moves back. A later centre therefore fits the rank's rows even if no other task is
+like it, and the evidence takes that echo for agreement. It cannot be subtracted, because the neighbours undo an unknown
+part of each move. But their first proposals contain no echo, so for these the rank's rows are held-out rows. The rank
+compares their predictions with the leave-one-out predictions of a ridge on its own rows.
+
+Predictions are judged by their correlation with the labels. That ignores their length and their intercepts, which
+differ even between related tasks.
+"""
+
+from __future__ import annotations
+
+from math import ceil, sqrt
+from typing import cast
+
+import numpy as np
+
+from dmtl._linear.numerics import compute_median
+from dmtl.core._observations import Observations
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Mat, Task, Vec
+from dmtl.data.sparse import to_dense
+
+__all__ = ["are_neighbours_unlike"]
+
+_LIKE_SHARE = 0.6
+"""Neighbours are like the task if they reach this share of the correlation that its own rows reach."""
+_STANDARD_ERRORS = 3.0
+"""They also are if they fall short by fewer standard errors of a correlation than this."""
+_MIN_CLASS_SHARE = 2 / 3
+"""A task whose labels have a smaller perplexity, as a share of the classes, needs its neighbours for its rare ones."""
+_MAX_ROWS = 200
+"""More rows would cost time, and would let a large task outdo related small ones."""
+_TINY = 1e-300
+
+
+def are_neighbours_unlike(task: Task, centre: Vec, proposals: Mat) -> bool:
+    """Return whether the neighbours predict a classifier's rows far worse than these predict each other.
+
+    The neighbours predict by the first ``centre`` (d,), without the rank's own part, or by the median of their first
+    ``proposals`` (k, d), whichever is better.
+    """
+    rows = cast(Observations, cast(Likelihood, task)._get_observations(keeps_sparse=True))
+    sample = np.flatnonzero(rows.weights)[:: ceil(len(rows.y) / _MAX_ROWS) or 1]
+    scores_per_row = task.dim // rows.x.shape[1]
+    classes, counts = np.unique(rows.y[sample], return_counts=True)
+    perplexity = np.prod((len(sample) / counts) ** (counts / len(sample)))
+    # The rows of a group predict each other better than they predict new rows.
+    if perplexity < _MIN_CLASS_SHARE * max(scores_per_row, 2) or rows.repeats > 1:
+        return False
+    features = to_dense(rows.x[sample], "strength=auto")
+    features = features - features.mean(axis=0)
+    features /= np.linalg.norm(features, axis=1, keepdims=True) + _TINY  # Otherwise rare columns would decide.
+    columns = classes.astype(np.int64) if scores_per_row > 1 else np.zeros(1, np.int64)
+    labels = rows.y[sample, None] == columns if scores_per_row > 1 else rows.y[sample, None]
+    labels = labels - labels.mean(axis=0)
+    own_correlation = _correlate(_predict_left_out(features, labels), labels)
+    correlation = max(
+        _correlate(features @ model.reshape(-1, scores_per_row)[:, columns], labels)
+        for model in (centre, compute_median(proposals))
+    )
+    margin = _STANDARD_ERRORS / sqrt(len(sample) * max(len(columns) - 1, 1))
+    return correlation < min(_LIKE_SHARE * own_correlation, own_correlation - margin) and own_correlation > margin
+
+
+def _predict_left_out(features: Mat, labels: Mat) -> Mat:
+    """Return the scores (m, c) of each row under a ridge on all other rows, without that ridge's mean label."""
+    inverse = np.linalg.inv(features @ features.T + np.eye(len(labels)))
+    inverse -= np.outer(inverse.sum(axis=0), inverse.sum(axis=0)) / inverse.sum()  # The intercept is free.
+    scores: Mat = labels - inverse @ labels / np.diag(inverse)[:, None] + labels / (len(labels) - 1)
+    return scores
+
+
+def _correlate(scores: Mat, labels: Mat) -> float:
+    """Return the correlation of ``scores`` (m, c) with centred ``labels``, whatever is added to a row or a column."""
+    scores = scores - scores.mean(axis=0)
+    if scores.shape[1] > 1:
+        scores = scores - scores.mean(axis=1, keepdims=True)
+    return float((scores * labels).sum() / (np.linalg.norm(scores) * np.linalg.norm(labels) + _TINY))
