@@ -61,3 +61,12 @@ def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpir
     assert "dmtl.runtime.mpi.sync" in modules
     assert not set(UNUSED) & modules
     assert sum(name.startswith("dmtl.") for name in modules) <= 350
+
+
+def test_the_rank_that_reports_a_plain_run_loads_neither_tuning_nor_the_method_for_neural_networks(tmp_path):
+    code = "import atexit, sys; from dmtl.__main__ import main; atexit.register(lambda: print(*sys.modules)); main()"
+    command = [sys.executable, "-c", code, "run", "--ranks", "3", "--rounds", "2", "--out", str(tmp_path / "run")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr
+    assert "dmtl.results.report.reader" in done.stdout.split()
+    assert not {"dmtl.algorithms.wrappers.tuned", "dmtl.algorithms._median_pull"} & set(done.stdout.split())

@@ -12,7 +12,6 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from statistics import fmean
 from typing import Any
 
-from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle
 from dmtl.core.node import Node, NodeState
 
 __all__ = ["FOLLOWING_METRICS", "collect_following_metrics", "describe_following"]
@@ -28,6 +27,11 @@ def describe_following(
     Each item of ``metric_getters`` is a function that returns one of the last metrics of an honest rank by name. A
     user's training loop knows only its ``own_rank``, so the text then names that rank instead of counting ranks.
     """
+    getters = list(metric_getters)
+    if all(get_metric("obstacle") is None for get_metric in getters):
+        return "", ""
+    from dmtl.algorithms._median_pull.record import NEGLIGIBLE_SHARE, Obstacle  # Other methods need not load it.
+
     reasons = {
         Obstacle.UNHEARD: "no message arrived",
         Obstacle.UNRELATED: "the neighbours learn something else, or more slowly",
@@ -42,7 +46,6 @@ def describe_following(
     }
     if is_attacked:  # A rank cannot tell attackers from neighbours with other tasks.
         reasons |= dict.fromkeys((Obstacle.UNRELATED, Obstacle.OUTVOTED), "")
-    getters = list(metric_getters)
     reports = [[get_metric(name) for name in FOLLOWING_METRICS[:3]] for get_metric in getters]
     reports = [
         report for report in reports if all(isinstance(value, int | float) for value in report) and report[1] in reasons

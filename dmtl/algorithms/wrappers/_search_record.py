@@ -10,8 +10,6 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl.algorithms.wrappers.tuned import Tuned
-from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core.types import Algorithm
 
 __all__ = ["Search", "list_searches", "parse_chosen_settings"]
@@ -31,6 +29,9 @@ def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
 
     The list is empty if the rank does not tune, or has not chosen yet.
     """
+    from dmtl.algorithms.wrappers.tuned import Tuned  # Every run reads ``Search``, but few runs tune.
+    from dmtl.algorithms.wrappers.voted import Voted
+
     method: Any = algorithm
     while not isinstance(method, Tuned):
         if not (hasattr(method, "inner") and hasattr(state, "inner")):
