@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -24,6 +25,45 @@ APART = {"screens", "attacks", "algorithms", "tasks"}
 IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "torch"}
 NOT_OURS = ("reader._dtype", "os._exit", "._make", "layer._buffers", "layer._parameters")
 """attributes of libraries that have the name of a private one of dmtl"""
+PLAIN_RUN = (
+    *("cli.main", "cli._commands.runs", "cli.start", "cli._closing", "results.ending", "results.baseline"),
+    *("runtime.mpi.backend", "runtime.mpi.sync", "runtime.local.backend", "data.synthetic", "tasks.least_squares"),
+    *("algorithms.one_model.diffusion", "algorithms.one_model.pdmm", "algorithms.coupled.laplacian"),
+    *("algorithms.coupled.local", "screens.trimmed_mean", "attacks.alie"),
+)
+"""the modules from which an attacked run of a gossip or primal-dual method loads all others"""
+BEYOND_THE_CORE = re.compile(
+    r"_mixed|_linear|api\.(?!simulate)|study|peer|data\.(tables|file)|results\.(_model|report)|experiment\._auto"
+    r"|algorithms\.(?!common|consensus|coupled|one_model|wrappers($|\.until|\.wrapped))"
+    r"|cli\.(_fit|_summary|_columns|_disclosure|_figures|_drawing|_trust|_commands\.(models|studies))"
+    r"|cli\.(predict|study|report|leaderboard|reproduce|watch)"
+)
+"""statistics, reports, tables and other methods, which ARCHITECTURE.md lets a maintainer leave unread"""
+WAYS_OUT_OF_THE_CORE = {
+    "algorithms.coupled.local": {"algorithms.local_steps.steps"},
+    "cli._closing": {"results._model.flagged"},
+    "data.pool": {"data.tables.schema"},
+    "experiment._stored_inference": {"_mixed.coding", "data.tables.schema"},
+    "experiment.saved_models": {"data.tables.schema"},
+    "experiment.specs": {"algorithms.penalties.penalty"},
+    "experiment.user_code": {"algorithms.penalties.penalty"},
+    "results._closing": {"results.report.formatting"},
+    "results._defence": {"results._model.fit_record", "results._model.summary"},
+    "results._method_advice": {"results._model.class_scores"},
+    "results._ranking": {"results._model.class_scores"},
+    "results._verdict": {"results.report.formatting"},
+    "results.baseline": {"results.report.reader"},
+    "results.ending": {
+        "results._model.class_scores",
+        "results.report.formatting",
+        "results.report.metrics",
+        "results.report.reader",
+    },
+    "results.final": {"results._model.model_file"},
+    "results.recorder": {"results._model.class_scores"},
+    "tasks._evidence": {"_linear.ridge_prior", "_linear.spectrum"},
+}
+"""all imports by which a plain run gets there; remove one if you can, and add none"""
 
 
 @cache
@@ -91,6 +131,19 @@ def test_no_modules_import_each_other_in_a_circle():
     listings = {name for name, path in modules().items() if path.name == "__init__.py"}
     graph = {name: own(path, typing=name not in listings) - {name} for name, path in modules().items()}
     TopologicalSorter(graph).prepare()
+
+
+def test_a_plain_run_leaves_the_core_only_by_the_listed_imports():
+    """Imports inside functions do not count, because a run that does not call them does not pay for them."""
+    reached, pending, ways_out = set(), set(PLAIN_RUN), {}
+    while pending:
+        name = pending.pop()
+        reached.add(name)
+        imported = own(modules()[name], anywhere=False)
+        if beyond := set(filter(BEYOND_THE_CORE.match, imported)):
+            ways_out[name] = beyond
+        pending |= {*imported, name.rpartition(".")[0] or name} - beyond - reached
+    assert ways_out == WAYS_OUT_OF_THE_CORE
 
 
 def library() -> dict[str, Path]:
