@@ -101,7 +101,7 @@ def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
 def _fit_wide_task(task: Likelihood, design: Design) -> LocalFit:
     """Return the local fit of a task that has too many parameters for the mixed model."""
     from dmtl._mixed.scaled_classifier import mix_in_scaled_classifier
-    from dmtl.algorithms._empirical_bayes.judging import Judge  # This loads much of scipy.
+    from dmtl.algorithms._empirical_bayes.judging import Judge
 
     if min(task.training_rows, design.features - design.has_intercept) > MAX_FEATURES:
         raise CompatibilityError(

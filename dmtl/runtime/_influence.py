@@ -49,11 +49,12 @@ class Shifts:
 
     def update(self, attacked_states: Sequence[NodeState], twin_states: Sequence[NodeState]) -> None:
         """Compare the attacked models of one round with those of the twin, and update the maxima."""
-        moves = self._stack_models(twin_states)
-        gaps = self._stack_models(attacked_states)
-        gaps -= moves
-        moves -= self._initial_models
+        is_single = len(twin_states) == 1  # Its models need not be copied into rows.
+        twin_models = twin_states[0].x[None] if is_single else self._stack_models(twin_states)
+        gaps = attacked_states[0].x[None] if is_single else self._stack_models(attacked_states)
+        gaps = np.subtract(gaps, twin_models, out=None if is_single else gaps, dtype=np.float64)
         distances = np.sqrt(np.vecdot(gaps, gaps))
+        moves = np.subtract(twin_models, self._initial_models, out=gaps)
         self.max_twin_distances = np.maximum(self.max_twin_distances, np.sqrt(np.vecdot(moves, moves)))
         self.max_shifts = np.maximum(self.max_shifts, np.where(distances == 0, 0, distances / self.max_twin_distances))
 

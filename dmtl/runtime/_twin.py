@@ -127,12 +127,12 @@ class Twin:
         self._shifts = Shifts(self._states)
 
     def _agree_on_saved_round(self, checkpoints: Saved, collective: Collective | None) -> int:
-        """Return the latest round that all twins have saved and may have reached, or 0. The call is collective."""
+        """Return the latest round that the twins of all ranks have saved, or 0. The call is collective."""
         ranks = chain.from_iterable(self._backend.checkpoint_ranks)
         rounds = set.intersection(*(set(checkpoints.list_rounds(rank)) for rank in ranks))
         if collective:
             rounds.intersection_update(*collective.ask("saved rounds of the twin", lambda: sorted(rounds), list[int]))
-        return max((round for round in rounds if round <= self._count_allowed_rounds(self._first_round)), default=0)
+        return max(rounds, default=0)
 
     def _load_states(self, checkpoints: Saved, round: int) -> None:
         """Load the twin's states of ``round`` and its largest shifts so far; raise ResultsError if any is not saved."""

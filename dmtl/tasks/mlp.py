@@ -143,8 +143,9 @@ class MLPTask(NetworkTask):
         """Return the input of each layer and the final scores, for the rows ``x`` at the parameters ``w``."""
         inputs, matrices = [x], self._split_into_matrices(w)
         for matrix in matrices[:-1]:
-            z = inputs[-1] @ matrix[:-1] + matrix[-1]
-            inputs.append(np.maximum(z, 0) if self.settings.activation == "relu" else np.tanh(z))
+            z = inputs[-1] @ matrix[:-1]
+            z += matrix[-1]  # On all rows, further arrays of this size would cost as much as the product.
+            inputs.append(np.maximum(z, 0, out=z) if self.settings.activation == "relu" else np.tanh(z, out=z))
         return Pass(tuple(inputs), inputs[-1] @ matrices[-1][:-1] + matrices[-1][-1])
 
     def _compute_scores(self, part: Part, w: Vec) -> Mat:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.special import expit
 
 from dmtl._mixed.marginal import MANY_PARAMETERS
 from dmtl._mixed.screen import TINY
@@ -136,6 +135,8 @@ def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:
 
     The probabilities of all these priors sum to 1.
     """
+    from scipy.special import expit
+
     sizes = [size for size in SUPPORT_SIZES if 2 * size < len(rows.power)]
     rankings = [(scores, np.argsort(-scores, kind="stable")) for scores in _iterate_feature_evidence(z_scores)]
     for size in sizes:

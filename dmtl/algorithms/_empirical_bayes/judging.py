@@ -17,7 +17,6 @@ from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
-from scipy.special import expit
 
 from dmtl.algorithms._empirical_bayes.averaging import Average, average_priors, compute_log_evidence, merge_supports
 from dmtl.algorithms._empirical_bayes.candidates import (
@@ -186,6 +185,8 @@ class Judge:
             model = self._to_model(average)
             log_factor = average.log_bayes_factor
         if rival and not self._shares_rows:
+            from scipy.special import expit
+
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
 

@@ -11,11 +11,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.linalg import helmert
-from scipy.linalg.lapack import dormqr, dptsv, dsytrd
-from scipy.optimize import minimize
-from scipy.special import log_softmax
 
+from dmtl._linear.lbfgs import minimise_from_zero
+from dmtl._mixed.likelihoods import make_class_contrasts
 from dmtl.algorithms._empirical_bayes.numbers import ROUNDING
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
@@ -199,6 +197,8 @@ class Rows(NamedTuple):
 
 def _solve_shifted_systems(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec, Vec]:
     """Return tr(V'M^-1 V) and log det M for M = I + s ``matrix`` and each s of the ``factors``; V are ``vectors``."""
+    from scipy.linalg.lapack import dormqr, dptsv, dsytrd  # Learning alone needs none of SciPy's subpackages.
+
     if len(matrix) > 1:
         reflectors, diagonal, off_diagonal, scales, _ = dsytrd(matrix.T, lower=True, lwork=32 * len(matrix))
         rotated_vectors = vectors.copy()
@@ -306,7 +306,8 @@ def _compute_working_responses(observations: Observations, local_model: Vec) -> 
     responses = (indicators - frequencies) / curvature
     if is_binary:
         return responses[:, 1:], curvature * observations.weights, np.eye(1)
-    return responses @ helmert(class_count).T, curvature * observations.weights, helmert(class_count)
+    contrasts = np.ascontiguousarray(make_class_contrasts(class_count).T)
+    return responses @ contrasts.T, curvature * observations.weights, contrasts
 
 
 def _estimate_intercepts(scores: Mat, weighted_indicators: Mat) -> Vec:
@@ -340,18 +341,14 @@ def fit_classifier(observations: Observations, rows: Rows, mean: Mat, variances:
         return parameters
 
     def compute_loss_and_gradient(standard_coordinates: Vec) -> tuple[float, Vec]:
-        log_probabilities = log_softmax(observations.x @ to_parameters(standard_coordinates) @ to_classes, axis=1)
+        scores = observations.x @ to_parameters(standard_coordinates) @ to_classes
+        scores -= scores.max(axis=1, keepdims=True)
+        log_probabilities = scores - np.log(np.exp(scores).sum(axis=1, keepdims=True))
         residuals = weights * (np.exp(log_probabilities) - indicators) @ to_classes.T
         gradient = deviations * (observations.x.T @ residuals - np.outer(centres, residuals.sum(axis=0)))
         return standard_coordinates @ standard_coordinates / 2 - np.vdot(
             weights * indicators, log_probabilities
         ), standard_coordinates + gradient.ravel()
 
-    optimum = minimize(
-        compute_loss_and_gradient,
-        np.zeros(start.size),
-        jac=True,
-        method="L-BFGS-B",
-        options={"ftol": 1e-7, "maxiter": 500},
-    )
-    return (to_parameters(optimum.x) @ rows.to_scores).ravel()
+    optimum = minimise_from_zero(compute_loss_and_gradient, start.size, ftol=1e-7, max_steps=500)
+    return (to_parameters(optimum) @ rows.to_scores).ravel()

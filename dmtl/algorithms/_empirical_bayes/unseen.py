@@ -9,7 +9,6 @@ weight of their model into their last record. Shapes count k records, p features
 from __future__ import annotations
 
 import numpy as np
-from scipy.special import stdtr
 
 from dmtl._mixed.screen import TINY
 from dmtl.core.types import Block, Mask, Mat
@@ -31,6 +30,8 @@ def estimate_significant_effects(first_slopes: Block, latest_slopes: Block, is_v
     columns = np.flatnonzero(is_wanted & (is_varying.sum(axis=0) > max(quarter, 1)))
     if not len(columns):
         return effects
+    from scipy.special import stdtr
+
     first_slopes, latest_slopes = (
         _winsorise_slopes(slopes[:, columns], quarter) for slopes in (first_slopes, latest_slopes)
     )
