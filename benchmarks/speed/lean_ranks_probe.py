@@ -1,4 +1,4 @@
-"""Run ``dmtl`` as one MPI rank and write what that costs: a process of ``lean_ranks.py``.
+"""Run ``dmtl`` as one MPI rank and write what that costs: a process of ``lean_ranks.py`` and others.
 
     mpirun -n 10 python benchmarks/speed/lean_ranks_probe.py FOLDER run ...
 
@@ -82,7 +82,9 @@ def main(folder: Path) -> None:
 
     gc.freeze()
     gc.enable()
+    began = process_time()
     rank = watch.exclude(start_mpi)(True).rank
+    mpi_seconds = process_time() - began
     from dmtl.runtime.mpi.notices import Notices
     from dmtl.runtime.mpi.requests import Connections
 
@@ -96,6 +98,7 @@ def main(folder: Path) -> None:
 
     def write_and_end(backend: Any, code: int) -> None:
         costs = {"job": watch.read(), "modules": sum(name.partition(".")[0] == "dmtl" for name in sys.modules)}
+        costs["start of MPI"] = mpi_seconds
         if watch.calls["twin"]:  # Other runs play their rounds in a loop that is not timed.
             evaluations = len(watch.calls["evaluation"]) / len(watch.calls["round"])
             extras = watch.find_median("twin") + evaluations * watch.find_median("evaluation")

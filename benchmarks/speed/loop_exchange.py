@@ -2,9 +2,9 @@
 
     python benchmarks/speed/loop_exchange.py [--parameters 16000000] [--dtypes float32 bfloat16]
 
-Memory is the peak of numpy's allocations in the first three exchanges, in copies of the model. Bare mpi4py keeps a flat
-float32 model in its send buffer, and averages it without any check, with one product and one copy. Both run in turns in
-the same four processes, whose processor times are added up.
+Memory is the growth of a rank's resident memory in the first three exchanges, at its peak and in copies of the model.
+Measuring it needs Linux. Bare mpi4py keeps a flat float32 model in its send buffer, and averages it without any check,
+with one product and one copy. Both run in turns in the same four processes, whose processor times are added up.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
-import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 from statistics import median
@@ -48,6 +47,11 @@ def make_bare_exchange(comm: Any, length: int) -> Callable[[], None]:
     return exchange
 
 
+def read_peak_bytes() -> int:
+    """Return the largest resident memory of this process. Buffers that are never touched do not count."""
+    return 1024 * int(Path("/proc/self/status").read_text("utf-8").partition("VmHWM:")[2].split()[0])
+
+
 def measure_dtype(comm: Any, peer: Any, dtype: str, options: argparse.Namespace) -> dict[str, Any]:
     """Return the copies of the model and the processor seconds of each turn. All ranks call this."""
     import torch
@@ -65,11 +69,11 @@ def measure_dtype(comm: Any, peer: Any, dtype: str, options: argparse.Namespace)
         exchange()
         return comm.allreduce(process_time() - start) / RANKS
 
-    tracemalloc.start()
+    Path("/proc/self/clear_refs").write_text("5")  # This lowers the peak to the present size.
+    earlier_bytes = read_peak_bytes()
     for _ in range(3):
         measure_seconds(lambda: peer.average(model))
-    copies = max(comm.allgather(tracemalloc.get_traced_memory()[1])) / sum(layer.nbytes for layer in model)
-    tracemalloc.stop()
+    copies = max(comm.allgather(read_peak_bytes() - earlier_bytes)) / sum(layer.nbytes for layer in model)
     exchange_bare = make_bare_exchange(comm, options.parameters)
     exchange_bare()
     seconds = harness.alternated(
