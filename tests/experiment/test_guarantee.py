@@ -93,7 +93,7 @@ def test_only_a_stored_run_of_format_8_takes_undrawn_links_for_missing_messages(
     sampled = {"screen": "median", "topology": "pull:s=4", "rounds": 30}
     errors = {number: measure_error(**sampled, format=number) for number in (7, 8, 9)}
     assert errors[7] == errors[9] < errors[8]
-    assert errors[8] == measure_error(**sampled, inactive_links="missing")
+    assert errors[8] == measure_error(**sampled, inactive_links="missing", truthful_scales=False)
 
 
 def test_no_message_lengthens_the_rounds_of_fednova():
@@ -163,6 +163,7 @@ def test_a_method_whose_rounds_are_bounded_can_still_be_led_far_away():
         "topology": "complete",
         "ranks": 8,
         "attack": "drift",
+        "truthful_scales": False,
         "rounds": 600,
         "seed": 1,
     }

@@ -98,6 +98,7 @@ def test_terminal_and_json_compare_with_the_run_without_attack(options, verdict,
 
 def test_a_step_size_that_ruins_the_twin_too_is_not_blamed_on_the_screen(tmp_path):
     options = ["--lr", "1.7", "--rounds", "30", "--attack", "gaussian:1000", "--screen", "median", "--byzantine", "2"]
+    options += ["--set", "truthful_scales=false"]  # With the true ones, the models grow until the noise looks honest.
     printed = " ".join(run(tmp_path, *options, "--data", "synthetic:rows=20,features=3", "--ranks", "6").split())
     assert "worse than untrained ones. Lower the step size" in printed
     assert "--screen auto" not in printed

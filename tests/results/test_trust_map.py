@@ -27,7 +27,7 @@ def test_use_is_relative_to_an_even_share():
 
 def test_under_a_median_honest_links_are_dark_and_those_of_an_attacker_pale(tmp_path):
     data = ["--data", "digits", "--partition", "iid", "--ranks", "7", "--topology", "complete"]
-    assert dmtl("run", *data, *ATTACK, "--out", str(tmp_path / "run")).code == 0
+    assert dmtl("run", *data, *ATTACK, "--set", "truthful_scales=false", "--out", str(tmp_path / "run")).code == 0
     run = read_run(str(tmp_path / "run"))
     scale = draw_trust(make_empty_figure(2, 2).add_subplot(), run, "").to_rgba(np.linspace(0, 1, 256))[:, :3]
     assert scale[0].min() > 0.7

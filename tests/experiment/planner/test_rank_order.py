@@ -85,7 +85,7 @@ def test_stored_settings_give_the_same_run(settings):
 
 def test_format_9_draws_in_the_order_of_the_nodes():
     stored = make_plan(format=9, byzantine=2)
-    reordered = make_plan("ring", tasks=",".join(NODES), byzantine=2)
+    reordered = make_plan("ring", tasks=",".join(NODES), byzantine=2, truthful_scales=False)
     assert [*describe_sites(stored).items()] == [*describe_sites(reordered).items()]
 
 
