@@ -158,8 +158,6 @@ def check_library(launch: Launch, load_result: Loaded) -> Check:
     if launch.size > 1 and load_result.size == 1:
         text, _, rest = describe_launcher_mismatch(launch, load_result.library).partition(". ")
         advice = rest.partition(";")[0].rstrip(".") + "."  # The remainder refers to this command.
-        if launch.name == "Slurm":
-            advice = "Start with srun --mpi=pmix or --mpi=pmi2; srun --mpi=list shows what your Slurm has."
         return Check("MPI library", "problem", load_result._asdict(), text, advice)
     if load_result.size != launch.size and launch.name:
         text = f"{name} sees {format_count(load_result.size, 'rank')} and {launch.name} started {launch.size}"

@@ -20,6 +20,10 @@ _NAME_PATTERN = re.compile(r"[\w.+:/@=,-]+")
 _CONSTRAINT_PATTERN = re.compile(r"[\w.+:/@=,<>!&|*()\[\]-]+")
 _REQUEUE_EXIT_CODE = 99
 """The exit code after which LSF queues a job again."""
+_SLURM_ENVIRONMENT = """\
+# The ranks need this environment even after --export=NONE, but not that of an srun in which the job was submitted.
+export SLURM_EXPORT_ENV=ALL
+unset "${!SLURM_STEP@}" "${!SLURM_PTY_@}" "${!SLURM_CPU_BIND@}" PMI_{RANK,SIZE,FD,JOBID} PMIX_{RANK,NAMESPACE}"""
 _PBS_PRELUDE = r"""# Options that were given to qsub itself count, too.
 attribute() { qstat -f "$PBS_JOBID" 2> /dev/null | sed -z 's/\n\t//g' | sed -n "s/^ *$1 = //p"; }
 IFS=: read -r hours minutes rest < <(attribute Resource_List.walltime) &&
@@ -231,6 +235,8 @@ class Scheduler:
     """Whether a job may see cores of a node that belong to other jobs."""
     hosts: str = ""
     """The variable that names the file of the job's nodes. It is set if many builds of Open MPI lack this scheduler."""
+    environment: str = ""
+    """The shell lines that correct the variables which a job inherits from its submission."""
     prelude: str = ""
     """The shell lines that ``again`` needs. They may correct ``$limit``, the job's time limit in seconds."""
     misread_times: Mapping[str, str] = field(default_factory=dict)
@@ -351,6 +357,7 @@ SCHEDULERS = {
         ),
         reserved={"-a|--array": "--array", "--signal": "--warn-before"},
         shares=False,
+        environment=_SLURM_ENVIRONMENT,
     ),
     # qrerun is for operators only. $0 is the copy of the script that PBS keeps.
     "pbs": Scheduler(

@@ -2,10 +2,11 @@
 
 Theory of operation
 -------------------
-A run is one job on many ranks. Before its time limit all ranks save a checkpoint, and the script queues its job again,
-but only after a new checkpoint, so that a faulty job does not use up the allocation. A fit is such a run, which ``dmtl
-fit`` begins and ``dmtl run --resume`` continues. A study is many small runs, which the jobs of an array, the ranks of a
-job, or both share. It needs no checkpoints, because a finished run is never computed again.
+A run is one job on many ranks. Before its time limit all ranks save a checkpoint, and the script queues its job again.
+Without a new checkpoint it does so only after a failure that may be a lost node, and a bounded number of times, so that
+a faulty job does not use up the allocation. A fit is such a run, which ``dmtl fit`` begins and ``dmtl run --resume``
+continues. A study is many small runs, which the jobs of an array, the ranks of a job, or both share. It needs no
+checkpoints, because a finished run is never computed again.
 
 The script cannot see the checkpoints of any other command. It stops the command in the same way, and queues it again
 only after such a stop, a bounded number of times.
@@ -62,6 +63,9 @@ FIT_CORES = 8
 DEFAULT_RESTARTS = 10
 """The default number of times that a command is queued again."""
 
+MAX_RETRIES = 2
+"""The number of times in a row that a run is queued again after it has failed without a new checkpoint."""
+
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 _RANK_VARIABLES = (*_THREAD_VARIABLES, "MPI4PY_LIBMPI")
 """The variables that ranks need on all nodes. Open MPI does not forward the environment when it starts ranks by ssh."""
@@ -91,15 +95,22 @@ else
 fi
 
 {run}
+count={count}
+retries=$(cat "$count" 2> /dev/null)
+rm -f "$count"
 # The exit code does not show whether the run has ended: mpirun may return 0 after losing a node.
 if [ "$code" -eq 0 ] && grep -qs '"event": "end"' "$out"/*.jsonl; then
 {summary}    exit 0
 fi
-# Without a new checkpoint the next start would not get further than this one.
-if [ -z "$cancelled" ] && [ "$(checkpoints)" != "$before" ]; then
+[ -z "$cancelled" ] || exit $((code ? code : 1))
+if [ "$(checkpoints)" != "$before" ]; then
     {again}
-elif [ -n "$warned" ] && [ -z "$cancelled" ]; then
+elif [ -n "$warned" ]; then
     echo "dmtl: the time is over without a new checkpoint, so the job is not queued again. Give a longer --time." >&2
+# Wrong input (2), divergence (3) and an unusable folder (5) would recur. Any other failure may be a lost node.
+elif [[ $code != [235] ]] && ((retries < {retries})); then
+    echo "dmtl: the job has failed without a new checkpoint, perhaps by a lost node, and is queued again." >&2
+    echo $((retries + 1)) > "$count" && {again}
 fi
 exit $((code ? code : 1))
 """
@@ -246,9 +257,16 @@ def _build_resuming_script(
             scheduler, job, f'{job.start(around=RANK_WRAPPER)} "$@"', (*_RANK_VARIABLES, EXPERIMENT_VARIABLE)
         ),
         summary=summary if command == "fit" else "",
+        count=_locate_counter(str(locate_run_folder(config))),
+        retries=MAX_RETRIES,
         again=scheduler.again,
     )
     return "\n".join([*_build_header(scheduler, job, comments, resumes=True), body])
+
+
+def _locate_counter(key: str) -> str:
+    """Return the shell's word for the file that counts how often the job with this ``key`` was queued again."""
+    return f'"${{stop%/*}}/.dmtl-restarts.{hashlib.sha256(os.fsencode(key)).hexdigest()[:12]}"'
 
 
 def _request_memory(job: Job, run_plan: Plan) -> Job:
@@ -285,10 +303,9 @@ def _build_command_script(scheduler: Scheduler, options: dict[str, Any], command
         f"# {restarts} times. The command is started as before, so it has to find its last checkpoint by itself.",
     ]
     start_command = job.start(command, RANK_WRAPPER)
-    counter_file = f".dmtl-restarts.{hashlib.sha256(os.fsencode(start_command)).hexdigest()[:12]}"
     run_lines = format_supervised_run(scheduler, job, start_command, _RANK_VARIABLES)
     body = _COMMAND_SCRIPT.format(
-        run=run_lines, count=f'"${{stop%/*}}/{counter_file}"', restarts=restarts, again=scheduler.again
+        run=run_lines, count=_locate_counter(start_command), restarts=restarts, again=scheduler.again
     )
     return "\n".join([*_build_header(scheduler, job, comments, resumes=True), body])
 
@@ -446,6 +463,7 @@ def _build_header(
         *scheduler.format_user_directives(job),
         "",
         f"cd {shlex.quote(str(Path.cwd()))} || exit",
+        *filter(None, [scheduler.environment]),
         *(f"module load {module} || exit" for module in job.modules),
         f"export {' '.join(f'{name}={threads}' for name in _THREAD_VARIABLES)}",
         *(
@@ -460,7 +478,13 @@ def _build_header(
 
 def _format_mpi_settings(scheduler: Scheduler, job: Job) -> list[str]:
     """Return lines that tell Open MPI 5 (PRTE) and 4 (OMPI) where ranks may run; other launchers ignore them."""
+    unbind = "export PRTE_MCA_hwloc_default_binding_policy=none OMPI_MCA_hwloc_base_binding_policy=none"
     lines = []
+    if job.nodes == 1 and (job.uses_container_mpirun or scheduler.hosts) and job.slots == job.ranks_per_node:
+        lines += [
+            "# This mpirun may not know of the scheduler, and would count cores where that counts hardware threads.",
+            "export PRTE_MCA_rmaps_default_mapping_policy=:oversubscribe OMPI_MCA_rmaps_base_oversubscribe=1",
+        ]
     if job.slots < job.ranks_per_node:
         lines += [
             "# Several ranks share a core.",
@@ -468,13 +492,16 @@ def _format_mpi_settings(scheduler: Scheduler, job: Job) -> list[str]:
             "export OMPI_MCA_rmaps_base_mapping_policy=node:oversubscribe",
         ]
     elif job.threads > 1 or scheduler.shares:
-        lines += [
-            "# A rank may use all cores of its job: the first ones may also be those of another job.",
-            "export PRTE_MCA_hwloc_default_binding_policy=none OMPI_MCA_hwloc_base_binding_policy=none",
-        ]
+        lines += ["# A rank may use all cores of its job: the first ones may also be those of another job.", unbind]
     if job.uses_container_mpirun:
         lines += ["unset SLURM_JOBID PBS_ENVIRONMENT # the image has neither Slurm's commands nor the files of PBS"]
     elif job.nodes > 1 and scheduler.hosts:
         hosts = f"${scheduler.hosts}"
         lines += [f"export PRTE_MCA_prte_default_hostfile={hosts} OMPI_MCA_orte_default_hostfile={hosts}"]
+    if unbind not in lines and job.ranks_per_node > 1 and re.search("mpirun|mpiexec", job.launcher or "mpirun"):
+        lines += [  # This trial launches nothing, because mpirun may hang if its ranks end at once.
+            "# Open MPI 5 binds each rank to a core, and fails if two ranks have got the hardware threads of one.",
+            f"timeout 60 {job.start(['true'], around='--do-not-launch')} < /dev/null &> /dev/null ||",
+            "    export PRTE_MCA_hwloc_default_binding_policy=none",
+        ]
     return lines

@@ -175,6 +175,12 @@ def compute_study(
             _print_unless_quiet(
                 f"part {part_index + 1} of {part_count} is done; the part that ends last writes the table", is_silent
             )
+            remedy = "as a single process (-n 1)" if launch.size > 1 else "as a whole"
+            _print_unless_quiet(
+                f"the folder lacks {len(runs) - len(results)} of {len(runs)} runs. If no other part is running or "
+                f"queued, start all parts again, or run the study {remedy}{', without --part' if part else ''}",
+                is_silent,
+            )
             _print_unless_quiet(
                 f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", is_silent
             )
@@ -339,7 +345,7 @@ def count_workers() -> int:
     workers = limit_processes(
         count_cores() // count_threads(), files_per_process=3, bytes_per_process=measure_resident_memory()
     )
-    return max(1, workers // count_local_ranks(os.environ))
+    return max(1, workers // (count_local_ranks(os.environ) if detect_launcher().name else 1))
 
 
 def _print_unless_quiet(text: str, quiet: bool) -> None:

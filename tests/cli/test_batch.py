@@ -9,7 +9,9 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -317,6 +319,59 @@ def test_a_job_is_queued_again_only_after_a_new_checkpoint(tmp_path):
     for round, times in ((5, 1), (5, 1), (6, 2)):
         assert cluster.submit(WAIT, signal.SIGUSR1, round) == 143
         assert cluster.queued_again() == times
+
+
+def test_a_job_that_is_killed_before_a_checkpoint_is_queued_again_but_not_for_ever(cluster):
+    lost, saved = "kill -KILL $$", 'touch "out dir/node.1.7.tar"; exit 1'
+    for action, times in ((lost, 1), (saved, 2), (lost, 3), ("exit 0", 4), (lost, 4), ("exit 2", 4), ("exit 5", 4)):
+        assert cluster.submit(action)
+        assert cluster.queued_again() == times
+    assert not list(Path().glob(".dmtl-*"))
+
+
+def run_script(text: str, **variables: str) -> str:
+    """Return what a script prints, in an environment without settings of Open MPI."""
+    environment = {key: value for key, value in os.environ.items() if "_MCA_" not in key} | variables
+    environment |= {f"{name}_ALLOW_RUN_AS_ROOT{end}": "1" for name in ("OMPI", "PRTE") for end in ("", "_CONFIRM")}
+    done = subprocess.run(["bash", "-c", text], env=environment, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(("scheduler", "cores"), [("slurm", 2), ("slurm", 1), ("pbs", 1), ("lsf", 1)])
+def test_two_ranks_run_on_the_hardware_threads_of_one_core_and_stay_bound_on_two_cores(scheduler, cores):
+    if not Path(sys.prefix, "bin", "prterun").exists() or not os.sched_getaffinity(0) >= {0, 1}:
+        pytest.skip("it needs Open MPI 5 beside this Python, and the first two processors")
+    host = socket.gethostname().partition(".")[0]
+    Path("hosts").write_text(f"{host}\n{host}\n")
+    allocation = {
+        "slurm": {"SLURM_JOBID": "1", "SLURM_NODELIST": host, "SLURM_TASKS_PER_NODE": "2", "PRTE_MCA_plm": "ssh"},
+        "pbs": {"PBS_ENVIRONMENT": "PBS_BATCH", "PBS_JOBID": "1", "PBS_NODEFILE": str(Path("hosts").resolve())},
+        "lsf": {},
+    }[scheduler]
+    command = ("grep", "Cpus_allowed_list", "/proc/self/status")
+    text = script("--nodes", "1", "--ranks", "2", run=command, scheduler=scheduler)
+    topology = {"HWLOC_SYNTHETIC": f"package:1 core:{cores} pu:{2 // cores}", "HWLOC_THISSYSTEM": "1"}
+    processors = sorted(run_script(text, **allocation, **topology).split()[1::2])
+    assert processors == ["0", "1"] if cores == 2 else len(processors) == 2
+
+
+def test_a_job_passes_on_its_environment_but_not_the_step_from_which_it_was_submitted():
+    inherited = dict.fromkeys(("SLURM_STEP_NUM_TASKS", "SLURM_CPU_BIND", "PMI_RANK", "PMI_SIZE", "PMIX_RANK"), "4")
+    text = script("--launcher", "nice", run=("printenv",))
+    lines = run_script(text, **inherited, SLURM_EXPORT_ENV="NONE", PMI_NO_FORK="1").splitlines()
+    assert {"SLURM_EXPORT_ENV=ALL", "PMI_NO_FORK=1"} <= set(lines)
+    assert not inherited.keys() & {line.partition("=")[0] for line in lines}
+
+
+def test_a_part_that_leaves_runs_undone_says_how_to_get_them(monkeypatch):
+    study = ("study", "study.toml", "--out", "shared", "--jobs", "1")
+    said = " ".join(dmtl(*study, "--part", "1/6").stderr.split())
+    assert re.search("lacks 5 of 6 runs.*as a whole, without --part", said)
+    monkeypatch.setenv("SLURM_PROCID", "0")
+    monkeypatch.setenv("SLURM_STEP_NUM_TASKS", "3")
+    assert re.search("lacks 4 of 6 runs.*as a single process", " ".join(dmtl(*study).stderr.split()))
 
 
 def test_pbs_stops_by_the_time_that_qsub_was_given_and_gives_qsub_its_options_again(tmp_path):

@@ -23,10 +23,9 @@ _PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "scontrol", "sinfo")
 
 _CROWDED = {
     "OMPI_MCA_mpi_yield_when_idle": "1",
-    "PRTE_MCA_hwloc_default_binding_policy": "none",
     **{f"{name}_ALLOW_RUN_AS_ROOT{suffix}": "1" for name in ("OMPI", "PRTE") for suffix in ("", "_CONFIRM")},
 }
-"""All nodes share this host's cores, so waiting ranks must yield, and none may be bound to a core."""
+"""All nodes share this host's cores, so waiting ranks must yield."""
 
 _CONF = """\
 ClusterName=test

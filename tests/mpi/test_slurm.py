@@ -109,6 +109,51 @@ def test_a_job_that_loses_a_node_is_requeued_and_ends_like_an_uninterrupted_one(
     check_requeued(cluster, gate, tmp_path, number)
 
 
+def test_a_job_that_loses_a_node_before_its_first_checkpoint_is_requeued(cluster, gate, tmp_path):
+    gate.slow_down(1)
+    number = submit(cluster, tmp_path, *LONG, "--checkpoint-every", "1900")
+    cluster.until(lambda: events(tmp_path / "out", 5))
+    cluster.kill("n2")
+    assert not list(tmp_path.glob("out/*.tar"))
+    check_requeued(cluster, gate, tmp_path, number)
+
+
+def test_a_study_is_whole_if_typed_in_or_submitted_from_the_shell_of_srun_and_divided_by_srun(cluster, tmp_path):
+    study = f"study --data {DATA[1]},tasks=3 --rounds 3 --seeds 2 --over algorithm=local,diffusion --jobs 1 --out"
+    lines = [
+        f"{BIN}/dmtl {study} typed",
+        f"srun --overlap -n 2 {BIN}/dmtl {study} divided < /dev/null",
+        f"{BIN}/dmtl slurm -- {study} submitted | sbatch",
+        f"{BIN}/dmtl slurm --nodes 2 --ranks 2 -- {study} spread | sbatch",
+    ]
+    controller, terminal = os.openpty()
+    os.write(controller, f"({'; '.join(lines)}) &> printed; exit\n".encode())
+    try:
+        shell = ["srun", "-n", "2", "--pty", "bash", "--norc"]
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), terminal)
+        subprocess.run(shell, cwd=tmp_path, env=cluster.environment, check=True, timeout=TIMEOUT, **streams)
+    finally:
+        os.close(controller)
+        os.close(terminal)
+    cluster.until(lambda: not cluster.ask("squeue", "--noheader"))
+    for name, parts in {"typed": [4], "divided": [2, 2], "submitted": [4], "spread": [2, 2]}.items():
+        assert (tmp_path / name / "results.csv").exists(), (name, (tmp_path / "printed").read_text())
+        assert [len(path.read_text().splitlines()) for path in tmp_path.glob(f"{name}/runs*.jsonl")] == parts
+
+
+def test_a_job_on_two_nodes_starts_without_the_environment_of_its_submission(cluster, tmp_path):
+    names = ",".join(name for name in cluster.environment if name.startswith(("OMPI_", "PRTE_", "PYTHONPATH")))
+    size = ("--nodes", "2", "--ranks", "2", f"--directive=--export={names}")  # Root needs these, so it is not NONE.
+    job = ended(cluster, sbatch(cluster, tmp_path, *size, "--", "run", *DATA, "--rounds", "3"))
+    assert job["JobState"] == "COMPLETED", (tmp_path / "printed").read_text()
+
+
+def test_a_run_under_plain_srun_is_refused_with_the_option_that_it_lacks(cluster, tmp_path):
+    command = ["srun", "-n", "2", str(BIN / "dmtl"), "run", *DATA]
+    done = subprocess.run(command, cwd=tmp_path, env=cluster.environment, capture_output=True, timeout=TIMEOUT)
+    assert (done.returncode, b"srun --mpi=pmix" in done.stderr) == (4, True), done.stderr
+
+
 def test_fewer_processes_than_tasks_are_requeued_and_end_like_one_process(cluster, gate, tmp_path):
     size = ("--nodes", "2", "--ranks", "2", "--time", "10", "--directive=--comment='two words'")
     number = sbatch(cluster, tmp_path, *size, "--", "run", "--out", "out", "--ranks", "6", *LONG)

@@ -13,7 +13,7 @@ from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError
 from dmtl.runtime.abilities import MPI, WITHOUT_ULFM, check_features
 from dmtl.runtime.backend import describe_shape_mismatch
-from dmtl.runtime.mpi.world import detect_launcher, disable_fabrics, get_local_rank
+from dmtl.runtime.mpi.world import describe_launcher_mismatch, detect_launcher, disable_fabrics, get_local_rank
 
 DATA = {"data": "synthetic:rows=20,features=3"}
 
@@ -98,6 +98,32 @@ def test_any_hint_of_a_launcher_counts(variables, rank, size):
 
 SHELL = {"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "8"}
 """that of 'srun -n 8 --pty bash'"""
+
+
+@pytest.mark.parametrize(
+    ("flags", "prefix", "has_terminal", "size"),
+    [("-ic", "", True, 1), ("-ic", "SLURM_STEP_ID=1", True, 8), ("-c", "timeout 400", True, 8), ("-ic", "", False, 8)],
+    ids=["typed", "a step that is typed", "a script of all tasks", "a shell for each task"],
+)
+def test_only_a_command_that_is_typed_in_the_shell_of_srun_has_no_launcher(flags, prefix, has_terminal, size):
+    program = "from dmtl.runtime.mpi.launchers import detect_launcher; print(detect_launcher().size)"
+    variables = os.environ | SHELL | ({"SLURM_PTY_PORT": "1"} if has_terminal else {})
+    controller, terminal = os.openpty()
+    line = f"{prefix} {sys.executable} -c '{program}'; exit"
+    command = ["setsid", "--ctty", "--wait", "bash", "--norc", flags, line]
+    try:
+        printed = subprocess.check_output(command, env=variables, stdin=terminal, stderr=terminal, timeout=400)
+    finally:
+        os.close(controller)
+        os.close(terminal)
+    assert int(printed) == size
+
+
+def test_the_refusal_under_plain_srun_names_the_option_that_it_lacks():
+    assert "srun --mpi=pmix" in describe_launcher_mismatch(detect_launcher(SHELL), "Open MPI v5")
+    assert "srun" not in describe_launcher_mismatch(detect_launcher({"PMI_RANK": "1", "PMI_SIZE": "2"}), "Open MPI v5")
+
+
 SMALL = ("run", "--data", DATA["data"], "--ranks", "3", "--rounds", "2")
 
 

@@ -10,12 +10,16 @@ A process that a rank starts inherits the variables and is no rank: if it starte
 its parent, and end the job. Such a process is recognised by the mark that ``world`` leaves in the environment, by an
 ancestor that has the same variables and has loaded mpi4py, or as a worker of ``multiprocessing``. A shell, a profiler
 or any other program around a rank has none of these.
+
+``srun -n 4 --pty bash`` gives the shell the variables of the first of four tasks, but nobody types into the other
+three. So a command that is typed there has no launcher either.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+import signal
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -83,9 +87,24 @@ _NO_LAUNCHER = Launch("", 0, 1)
 
 
 def detect_launcher(environment: Mapping[str, str] = os.environ) -> Launch:
-    """Return the launch that the environment shows. A child process of a rank counts as having no launcher."""
+    """Return the launch that the environment shows. A rank's child, or a command in srun's shell, has none."""
     launch = _read_launch(environment)
-    return _NO_LAUNCHER if launch.name and environment is os.environ and is_child_of_rank() else launch
+    is_inherited = launch.name and environment is os.environ and (is_child_of_rank() or _is_typed_in_srun_shell())
+    return _NO_LAUNCHER if is_inherited else launch
+
+
+def _is_typed_in_srun_shell() -> bool:
+    """Return whether this is a command of the interactive shell of ``srun --pty``, with no launcher in between.
+
+    Such a shell leads the session of its terminal and has job control, for which it ignores SIGTSTP.
+    """
+    if "SLURM_PTY_PORT" in os.environ:  # An srun that is typed there inherits this variable too.
+        leader = os.getsid(0)
+        with suppress(OSError, IndexError):
+            ignored_signals = int(Path(f"/proc/{leader}/status").read_bytes().partition(b"SigIgn:")[2].split()[0], 16)
+            has_job_control = bool(ignored_signals >> (signal.SIGTSTP - 1) & 1)
+            return has_job_control and _hash_job(read_process_environment(leader)) == _hash_job(os.environ)
+    return False
 
 
 def _read_launch(environment: Mapping[str, str]) -> Launch:

@@ -271,10 +271,15 @@ def install_abort_hook() -> None:
 def describe_launcher_mismatch(launch: Launch, library: str) -> str:
     """Return the error message for a launcher of another MPI, under which every process sees itself as rank 0 of 1."""
     library_name = library.split(",")[0].strip().splitlines()[0]
+    advice = (
+        "Start with srun --mpi=pmix or --mpi=pmi2 (srun --mpi=list shows what your Slurm has), or with mpirun"
+        if launch.name == "Slurm"
+        else "Start with that library's own mpirun, or install the MPI that your launcher belongs to"
+    )
     return (
         f"{launch.name} started {launch.size or 'several'} processes, but the MPI library that was loaded is "
-        f"{library_name} and sees 1 rank in each. Start with that library's own mpirun, or install the MPI that your "
-        f"launcher belongs to; 'dmtl doctor' shows both. One process by itself runs with --transport simulated."
+        f"{library_name} and sees 1 rank in each. {advice}; 'dmtl doctor' shows both. One process by itself runs with "
+        f"--transport simulated."
     )
 
 
