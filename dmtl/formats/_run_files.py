@@ -18,7 +18,7 @@ results are those of its latest start. Only a job that resumes needs the states 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -42,6 +42,7 @@ __all__ = [
     "compute_start_key",
     "find_start_keys",
     "format_loss_marker_name",
+    "list_writers",
 ]
 
 COPY_ADVICE = "copy the files of all hosts into one folder"
@@ -145,12 +146,19 @@ def format_loss_marker_name(run: int) -> str:
     return f".lost.{run}"
 
 
-def choose_files(folder: Path) -> ChosenFiles:
-    """Return the files of the run in a folder. Raise ResultsError if there is no such folder.
+def list_writers(path: Path) -> set[tuple[int, str]]:
+    """Return the rank, and the run's name in the stamp, of each member or start event in a host's file."""
+    if path.suffix == ".tar":
+        return {(_parse_rank(name), location.stamp.run) for name, location in list_members(path).items()}
+    return {(start.rank, Stamp.parse(start.stamp).run) for start in _read_starts(path, -1)}
+
+
+def choose_files(folder: Path, skipped_paths: Container[Path] = ()) -> ChosenFiles:
+    """Return the files of the run in a folder, except ``skipped_paths``. Raise ResultsError if there is no such folder.
 
     Only the first event of each file is read here. Everything else is read on demand.
     """
-    paths = list_folder(folder)
+    paths = [path for path in list_folder(folder) if path not in skipped_paths]
     runs = _group_by_run(folder, [*_find_event_files(paths)])
     if len(runs) > 1:
         runs.sort(key=lambda run: (_has_matching_settings(folder, run.first), run.first.time, run.number))

@@ -36,7 +36,7 @@ def check_inputs_and_code(files: ChosenFiles, plan: Plan, is_forced: bool) -> li
     """
     hashes = _hash_source_files(plan)
     if not hashes:
-        check_same_inputs(files.folder, plan)
+        check_same_inputs(files.folder, plan, files)
         return []
     change = _describe_change(files, plan, hashes)
     if change and not is_forced:
@@ -52,7 +52,7 @@ def _describe_change(files: ChosenFiles, plan: Plan, hashes: dict[str, str]) -> 
     data_hash, stored_hashes = files.latest_hashes
     if not data_hash:
         try:
-            check_same_inputs(files.folder, plan)
+            check_same_inputs(files.folder, plan, files)
         except ResultsError:
             return f"the code in {join_first_items([*hashes], 4)}, the data or the graph has changed"
         return ""

@@ -52,12 +52,10 @@ def find_stored_job(own_folder: Path, config: Config, request: Config) -> Config
 
 def check_experiment(folder: Path, experiment: str) -> None:
     """Raise ResultsError if the folder has a run of another experiment than the one with this hash."""
-    if (
-        not (folder / "config.toml").exists()
-        or read_first_start(folder).get("job", {}).get(EXPERIMENT_VARIABLE) == experiment
-    ):
+    # Every rank calls this, and the first event takes a look into the files of all hosts.
+    if not (folder / "config.toml").exists() or hash_experiment(parse_config(read_config(folder))) == experiment:
         return
-    if hash_experiment(parse_config(read_config(folder))) != experiment:
+    if read_first_start(folder).get("job", {}).get(EXPERIMENT_VARIABLE) != experiment:
         raise ResultsError(
             f"{folder} has results of another experiment, which the job would resume. Give another --out."
         )

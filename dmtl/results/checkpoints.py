@@ -37,7 +37,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.config import Config, parse_config, select_result_settings
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe_as_spec, make_from_spec
-from dmtl.formats._run_files import choose_files, format_loss_marker_name
+from dmtl.formats._run_files import ChosenFiles, choose_files, format_loss_marker_name
 from dmtl.formats.host_files import HostFiles, Place
 from dmtl.formats.numbers import declared_format
 from dmtl.formats.settings import add_format_version, map_specs
@@ -247,14 +247,15 @@ def _find_common_round(plan: Plan, rank: int, round: int) -> int:
 class Saved:
     """The saved states in a run folder: checkpoints and final states."""
 
-    def __init__(self, folder: Path, infix: str = "") -> None:
+    def __init__(self, folder: Path, infix: str = "", files: ChosenFiles | None = None) -> None:
         """Index the state files that have ``infix`` after the rank in their names.
 
-        The states of the run itself have no infix. Those of its copy without the attack have one.
+        The states of the run itself have no infix. Those of its copy without the attack have one. ``files`` defaults
+        to the result of ``choose_files``.
         """
         self._folder = folder
         self._members: dict[int, list[Place]] = {}
-        for name, member in choose_files(folder).members.items() if folder.is_dir() else ():
+        for name, member in (files or choose_files(folder)).members.items() if folder.is_dir() else ():
             if (match := _STATE_FILE_NAME.fullmatch(name)) and match[2] == infix:
                 self._members.setdefault(int(match[1]), []).append(member)
 
@@ -453,13 +454,14 @@ def _add_later_defaults(config: Config) -> Config:
     )
 
 
-def check_same_inputs(folder: Path, plan: Plan) -> None:
+def check_same_inputs(folder: Path, plan: Plan, files: ChosenFiles | None = None) -> None:
     """Raise ResultsError if data or graph have changed since the run began.
 
-    All ranks began with the same data and graph, so only the first event is read. That matters because every rank of a
-    resumed run calls this function.
+    All ranks began with the same data and graph, so only the first event of the folder's ``files`` is read. That
+    matters because every rank of a resumed run calls this function.
     """
     from dmtl.results.earlier.digests import has_same_data
 
-    if (stored_digest := read_first_start(folder).get("identity")) and not has_same_data(plan, stored_digest, folder):
+    stored_digest = read_first_start(folder, files).get("identity")
+    if stored_digest and not has_same_data(plan, stored_digest, folder):
         raise ResultsError(f"--resume {folder}: data or graph are not those of that run. Bring back the files it read.")

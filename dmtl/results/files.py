@@ -207,9 +207,9 @@ def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]
     }
 
 
-def read_first_start(folder: Path) -> dict[str, Any]:
-    """Return the first 'start' event in a folder without reading further, or an empty dictionary if there is none."""
-    events = (parse_event(line) for path in open_run(folder).events for line in _read_lines(path))
+def read_first_start(folder: Path, files: ChosenFiles | None = None) -> dict[str, Any]:
+    """Return the first 'start' event in a folder's ``files`` without reading further, or else an empty dictionary."""
+    events = (parse_event(line) for path in (files or open_run(folder)).events for line in _read_lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
 
 
