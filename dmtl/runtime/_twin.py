@@ -42,6 +42,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.data.collective import Collective
 from dmtl.experiment._defence.twin_plan import is_twin_silent, plan_twin
+from dmtl.formats._run_files import ChosenFiles
 from dmtl.results._defence_table import Influence
 from dmtl.results.checkpoints import Origin, Saved, make_checkpoint, pack_state
 from dmtl.results.files import read_arrays
@@ -86,8 +87,11 @@ def _make_idle_if_costly(node: Node) -> Node:
 class Twin:
     """The twins of the ranks of one process."""
 
-    def __init__(self, run: Run, backend: Backend, round: int) -> None:
-        """Plan the twin, and bring it to the ``round`` at which the run begins. The call is collective."""
+    def __init__(self, run: Run, backend: Backend, round: int, files: ChosenFiles | None = None) -> None:
+        """Plan the twin, and bring it to the ``round`` at which the run begins. The call is collective.
+
+        ``files`` are those from which this process resumes.
+        """
         self._run = run
         self._backend = backend
         self._plan = backend.plan
@@ -110,7 +114,7 @@ class Twin:
             with backend.open_collective() as collective:
                 self._make_nodes(collective)
                 if round and self._can_resume:
-                    checkpoints = Saved(locate_run_folder(self._plan.config), self._infix)
+                    checkpoints = Saved(locate_run_folder(self._plan.config), self._infix, files)
                     twin_round = self._agree_on_saved_round(checkpoints, collective) if self._runs_ahead else round
                     if twin_round:
                         self._load_states(checkpoints, twin_round)

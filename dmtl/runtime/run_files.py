@@ -17,7 +17,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import choose_failure_handling
-from dmtl.formats._run_files import choose_files, format_loss_marker_name
+from dmtl.formats._run_files import ChosenFiles, choose_files, format_loss_marker_name
 from dmtl.formats.host_files import HostFiles, Stamp, find_last_run_number, get_host_prefix
 from dmtl.results._defence_table import Influence
 from dmtl.results._edited_code import check_inputs_and_code
@@ -74,6 +74,8 @@ class RunFiles(Observer):
         """The models and the record of a finished fit."""
         self.folder = locate_run_folder(plan.config)
         self.resume = resume
+        self.resumed_files: ChosenFiles | None = None
+        """The stored files from which this process resumes, once ``check`` has chosen them."""
         self._plan = plan
         self._start_number = 0
         """The number of this start."""
@@ -98,17 +100,18 @@ class RunFiles(Observer):
         self._start_number = 1 + last
         if self.resume is None:
             return True
-        resumed_folder = self.resume
+        from dmtl.runtime._own_files import choose_own_files  # A new run need not load it.
+
+        files = self.resumed_files = choose_own_files(self.resume, backend)
 
         def read_saved_rounds() -> list[list[int]]:
-            saved_states = self._saved_states = Saved(resumed_folder)
+            saved_states = self._saved_states = Saved(files.folder, files=files)
             return [
                 sorted(set.intersection(*(set(saved_states.list_rounds(rank)) for rank in ranks)), reverse=True)
                 for ranks in backend.checkpoint_ranks
             ]
 
         local_rounds = backend.together(read_saved_rounds)  # One host alone may fail to read its files.
-        files = choose_files(self.folder)
         run_id = int(f"1{files.run_id}", 16) if files.number else 0  # The leading 1 keeps an empty ID distinct.
         reports = backend.gather([int(files.has_lost_rank), files.number, run_id, *local_rounds[0]])
         # A host without files adopts the others' start number, or its files would hide theirs in a common folder.

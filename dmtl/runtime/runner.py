@@ -227,7 +227,8 @@ class Runner:
         for observer in self._observers:
             self._stack.callback(observer.close)
         if with_twin and (not resumed_states or (files and files.resume)):
-            self._twin = Twin(self, self.backend, get_round(resumed_states) if resumed_states else 0)
+            first_round = get_round(resumed_states) if resumed_states else 0
+            self._twin = Twin(self, self.backend, first_round, files.resumed_files if files else None)
             self._stack.callback(self._twin.leave)
         self._is_connected = True
         self._screen_watch = ScreenWatch(self.plan, self.nodes, get_round(resumed_states) if resumed_states else 0)
