@@ -35,7 +35,7 @@ from dmtl.experiment.settings import apply_overrides, merge_options
 from dmtl.experiment.specs import Given, make_from_spec, make_screen
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.method import describe_unfinished
-from dmtl.experiment.termination import describe_unconverged
+from dmtl.experiment.termination import describe_unconverged, is_late_enough
 from dmtl.results._model._extrapolation import describe_extrapolation
 from dmtl.results._model.model_file import extract_model
 from dmtl.results._model.new_rows import encode_frame_rows, group_rows_by_task, match_task_spellings
@@ -664,6 +664,8 @@ def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
     if config.stop or config.stream or config.tune or plan.last_third or outcome.reason != "rounds":
         return ""  # The run has judged its convergence itself, or its losses are not comparable.
     two_thirds_index = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
+    if not is_late_enough(outcome.history["round"][two_thirds_index], config.rounds):
+        return ""
     losses = zip(plan.held, outcome.history["loss"][[0, two_thirds_index, -1]].T.tolist(), strict=True)
     honest_losses = [curve for rank, curve in losses if rank not in plan.byzantine]
     return describe_unconverged(

@@ -53,6 +53,7 @@ __all__ = [
     "find_trend",
     "has_active_attack",
     "is_gap_criterion",
+    "is_late_enough",
     "measure_change",
     "parse_stop",
 ]
@@ -118,6 +119,11 @@ def count_steps_to_converge(task: Task, config: Config) -> int:
         return 0
     x = np.asarray(task.start(make_rng(config.seed, Purpose.START)), config.dtype)
     return count_local_steps_to_converge(task, x, parse_stop(TRIAL_STOP).limit, MAX_RUN_ROUNDS)
+
+
+def is_late_enough(evaluated_round: float, rounds: float) -> bool:
+    """Return whether the change of the losses since an evaluation can stand for that in the last third of a run."""
+    return evaluated_round >= rounds // 2
 
 
 def describe_unconverged(

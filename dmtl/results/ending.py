@@ -22,6 +22,7 @@ from dmtl.experiment.termination import (
     describe_unconverged,
     find_trend,
     has_active_attack,
+    is_late_enough,
     measure_change,
 )
 from dmtl.formats._reading import UnreadableError, skip_if_incomplete
@@ -303,7 +304,8 @@ def judge_losses(
     losses = _align_losses(first_losses, earlier_losses, last_losses)
     is_attacked = bool(config.get("byzantine"))
     is_private = has_epsilon(config.get("algorithm", {}))
-    should_warn = should_converge and not config.get("personalise")
+    is_late = is_late_enough(earlier_round, config.get("rounds", 0))
+    should_warn = should_converge and is_late and not config.get("personalise")
     if should_warn and (
         convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked, is_unbounded, is_private)
     ):
@@ -313,10 +315,11 @@ def judge_losses(
     if not (earlier_round and is_comparable and find_trend(losses) < 0):
         return Ending()
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
+    finding = f"{models} {NOT_CONVERGED}" if is_late else "the models may not have converged"
     change = measure_change(losses)
     evidence = "" if is_unbounded else f": the losses {describe_change(change)} after round {earlier_round}"
     advice = advise_on_rounds(change, is_attacked, is_unbounded=is_unbounded, is_private=is_private)
-    return Ending(falling=f"{models} {NOT_CONVERGED}{evidence}. {advice}")
+    return Ending(falling=f"{finding}{evidence}. {advice}")
 
 
 def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:

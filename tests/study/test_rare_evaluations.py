@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import warnings
 from unittest.mock import patch
 
 import numpy as np
 import pytest
 
-from dmtl import run_study
+from dmtl import MultiTaskRegressor, run_study
 from dmtl.results.report._canvas import make_empty_figure
 from dmtl.study._plots.drawing import _draw_line
 from tests.support.commands import dmtl
@@ -31,6 +32,22 @@ def test_a_continued_study_repeats_the_runs_that_were_stored_without_a_verdict(t
 def test_a_single_run_names_the_interval_that_shows_its_convergence(every, words, tmp_path):
     done = dmtl("run", *f"--ranks 4 --rounds 12 --lr 0.02 --eval-every {every}".split(), "--out", str(tmp_path / "run"))
     assert words in done.stderr
+
+
+@pytest.mark.parametrize(("every", "words"), [(1000, "convergence was not judged"), (140, "mean test")])
+def test_rare_evaluations_do_not_call_a_converged_run_unconverged(every, words, tmp_path):
+    job = f"--ranks 4 --link drop=0.01 --topology complete --lr 0.015 --eval-every {every} --out {tmp_path / 'run'}"
+    said = dmtl("run", *job.split()).stderr
+    report = dmtl("report", str(tmp_path / "run"))
+    assert words in said
+    assert "not converged" not in said + report.stdout + report.stderr
+
+
+def test_an_estimator_does_not_judge_its_convergence_by_the_first_loss():
+    rows = np.random.default_rng(0).normal(size=(120, 4))
+    estimator = MultiTaskRegressor(algorithm="laplacian", rounds=100, settings={"eval_every": 100})
+    with warnings.catch_warnings(action="error"):
+        estimator.fit(rows, rows.sum(axis=1) + np.sin(np.arange(120)), tasks=np.arange(120) % 4)
 
 
 @pytest.mark.parametrize(("count", "marker"), [(3, "o"), (30, "None")])

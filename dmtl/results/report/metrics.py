@@ -23,7 +23,14 @@ from dmtl.experiment._privacy_budget import describe_budget, has_epsilon
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.families import name_graph
 from dmtl.experiment.registry import BUILTIN, find_component
-from dmtl.experiment.termination import advise_on_rounds, describe_change, find_trend, has_active_attack, measure_change
+from dmtl.experiment.termination import (
+    advise_on_rounds,
+    describe_change,
+    find_trend,
+    has_active_attack,
+    is_late_enough,
+    measure_change,
+)
 from dmtl.results._advice import SHORTER_STEPS, advise_on_growth
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
@@ -298,7 +305,7 @@ def measure_late_loss_change(run: Run) -> float:
     """Return the relative change of the honest ranks' losses in the last third, or 0 if they have converged.
 
     The result is also 0 for streams, for methods that do not lower the loss, for rising losses in a run that
-    personalises, and for tuned runs, whose last third has other settings.
+    personalises, for tuned runs, whose last third has other settings, and if evaluations were too rare to tell.
     """
     if run.config.get("stream") or run.config.get("tune") or not _is_minimising_loss(run.config):
         return 0.0
@@ -307,8 +314,9 @@ def measure_late_loss_change(run: Run) -> float:
         rounds = rank.table.get("round", np.zeros(0))
         loss = rank.table.get("loss", np.zeros(0))
         if len(rounds) == len(loss) > 1:
-            curve = loss[[0, np.searchsorted(rounds, rounds[-1] * 2 / 3, side="right") - 1, -1]]
-            if np.isfinite(curve).all():
+            index = np.searchsorted(rounds, rounds[-1] * 2 / 3, side="right") - 1
+            curve = loss[[0, index, -1]]
+            if np.isfinite(curve).all() and is_late_enough(rounds[index], rounds[-1]):
                 losses.append(curve.tolist())
     trend = find_trend(losses)
     if run.config.get("personalise") and trend > 0:  # Personalising ignores a model that drifts away.
