@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -20,7 +21,7 @@ from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
 from dmtl.network.generators.common import name_nodes
 from dmtl.results._closing import list_closing_lines
-from dmtl.results._method_advice import advise_on_clusters
+from dmtl.results._method_advice import advise_on_clusters, advise_on_disagreement
 from dmtl.results._metric import ALONE_ONLINE_ERROR, AUC, ONLINE_ERROR, get_online_error_alone
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
 from dmtl.results.ending import describe_errors, read_ending
@@ -145,6 +146,7 @@ def build_display(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: 
         *(describe_errors(config, run.size, run.byzantine, final_metrics) or [_describe_loss(run)]),
         "the attribute 'defence' measures the harm of the attack" if plan.byzantine else "",
         _advise_on_clusters(plan, nodes, outcome),
+        advise_on_disagreement(msgspec.structs.asdict(plan.config), (state.x for state in outcome.states)),
         *remarks,
     ]
     return Display(tuple(filter(None, lines)), format_method_name(plan.config.algorithm), run)

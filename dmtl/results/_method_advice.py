@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean, median
 from typing import Any
 
+import numpy as np
+
+from dmtl.core.types import Vec
 from dmtl.results._metric import WORSE_THAN_ALONE_RATIO
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 
-__all__ = ["advise_on_clusters", "advise_on_overfitting"]
+__all__ = ["advise_on_clusters", "advise_on_disagreement", "advise_on_overfitting"]
 
 Evaluation = Mapping[str, Any]
+
+_MAX_DISAGREEMENT = 0.2
+"""Models count as one if their root mean square distance from their mean is at most this share of their length."""
 
 
 def advise_on_clusters(config: Mapping[str, Any], last_evaluations: Sequence[Evaluation]) -> str:
@@ -47,6 +53,32 @@ def _propose_thresholds(mean_norms: list[float], largest_norms: list[float]) -> 
     if not tol1 < tol2:
         return f"{finding} The ranks' updates still agree; if the tasks differ, try more --rounds."
     return f"{finding} If the tasks differ, its updates suggest clustered-fl:tol1={tol1:.2g},tol2={tol2:.2g}."
+
+
+@np.errstate(all="ignore")  # The models may be 0, or overflow.
+def advise_on_disagreement(config: Mapping[str, Any], models: Iterable[Vec | None]) -> str:
+    """Return advice if the final models of 'diffusion' differ much, or else an empty string.
+
+    Screens, personalising and private layers may be meant to keep models apart, and a stream keeps them moving.
+    """
+    has_average = config.get("screen") == [{"name": "average"}]
+    is_plain = has_average and not any(map(config.get, ("byzantine", "personalise", "private", "stream")))
+    if config.get("algorithm", {}).get("name") != "diffusion" or not is_plain:
+        return ""
+    count, total, squares = 0, np.zeros(0), 0.0
+    for model in models:
+        if model is None or (count and model.shape != total.shape):
+            return ""
+        total = total + model if count else model.astype(np.float64)
+        squares += np.square(model, dtype=np.float64).sum()
+        count += 1
+    share = np.sqrt(1 - total @ total / (count * squares))
+    if not share > _MAX_DISAGREEMENT:
+        return ""
+    return (
+        f"the ranks' models differ: they lie about {share:.0%} of their length from their average. With convex "
+        "losses and two-way links, the method 'pdmm' agrees exactly."
+    )
 
 
 def advise_on_overfitting(

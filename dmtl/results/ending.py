@@ -33,7 +33,7 @@ from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_ne
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
-from dmtl.results._method_advice import advise_on_clusters, advise_on_overfitting
+from dmtl.results._method_advice import advise_on_clusters, advise_on_disagreement, advise_on_overfitting
 from dmtl.results._metric import (
     AUC,
     ONLINE_ERROR,
@@ -51,7 +51,7 @@ from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.files import has_recorded_weakness, parse_event, parse_line_rank, read_first_start, read_settings
 from dmtl.results.report.formatting import format_number, name_metric
 from dmtl.results.report.metrics import TEST_SETTINGS, describe_loss_rise, get_test_setting
-from dmtl.results.report.reader import choose_baseline_metrics, read_baseline_metrics
+from dmtl.results.report.reader import choose_baseline_metrics, read_baseline_metrics, read_final_models
 
 __all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
 
@@ -105,11 +105,13 @@ class Ending(NamedTuple):
     """The line that compares the AUC, if classes are rare."""
     online: str = ""
     """The line with the online error of a stream, and that of learning alone."""
+    disagreement: str = ""
+    """A note that the ranks' models differ much, although the method is to learn one model."""
 
     def list_error_lines(self, twin: str = "") -> list[str]:
         """Return the lines with the errors of the run and of its baselines, such as that of the ``twin``."""
         lines = self.online, self.error, self.unpersonalised, self.alone, twin, self.log_loss, self.auc, self.absent
-        return [*filter(None, lines)]
+        return [*filter(None, (*lines, self.disagreement))]
 
     def list_lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each paired with a flag that is true for a warning."""
@@ -183,7 +185,7 @@ def read_ending(
             advice = advise_if_worse_than_alone(config, bool(byzantine), is_screened, is_directed) or advice
         elif not (is_directed or byzantine):  # A learnt strength also converges in far fewer rounds.
             advice = f"{advice} {advise_on_strength(config)}".strip()
-    if len(last_evaluations) == ranks:
+    if is_complete := len(last_evaluations) == ranks:
         evaluations = list(last_evaluations.values())
         baselines = [read_baseline_metrics(first_evaluations.get(rank, {})) for rank in last_evaluations]
         if finding := advise_on_clusters(config, evaluations) or advise_on_overfitting(config, evaluations, baselines):
@@ -222,6 +224,7 @@ def read_ending(
         log_loss=_describe_log_loss(config, first_evaluations, last_evaluations),
         auc=auc_line,
         online=online_line,
+        disagreement=advise_on_disagreement(config, read_final_models(folder, ranks)) if is_complete else "",
         may_be_isolated=any(map(_has_rejected_all, last_evaluations.values())),
     )
 

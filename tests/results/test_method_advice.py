@@ -3,11 +3,12 @@
 import re
 
 import msgspec
+import numpy as np
 import pytest
 
 import dmtl
 from dmtl.results._advice import advise_if_worse_than_alone
-from dmtl.results._method_advice import advise_on_clusters, advise_on_overfitting
+from dmtl.results._method_advice import advise_on_clusters, advise_on_disagreement, advise_on_overfitting
 from tests.support import commands
 from tests.support.networks import quadratics
 
@@ -103,3 +104,34 @@ def test_tuning_the_relations_without_values_is_refused_with_the_way_out():
 
 def test_dsml_is_not_blamed_for_leaving_its_first_fit(run):
     assert "loss rose" not in run("--data synthetic:features=5,rows=40 --features polynomial --algorithm dsml")
+
+
+def test_diffusion_says_by_how_much_its_models_differ(run):
+    result = dmtl.simulate("ring", data="synthetic", ranks=8, algorithm="diffusion", rounds=30)
+    models = np.array([state.x for state in result.states])
+    line = f"models differ: they lie about {np.linalg.norm(models - models.mean(0)) / np.linalg.norm(models):.0%} of"
+    assert line in " ".join(str(result).split())
+    assert line in run("--data synthetic --ranks 8 --rounds 30")
+    assert "models differ" in str(dmtl.simulate("ring", quadratics(8), "diffusion", rounds=30))
+    exact = dmtl.simulate("ring", data="synthetic", ranks=8, algorithm="pdmm").models
+    assert np.linalg.norm(exact - exact.mean(0)) < 1e-3 * np.linalg.norm(exact)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"algorithm": {"name": "laplacian"}},
+        {"screen": [{"name": "median"}]},
+        {"byzantine": [{"ranks": [1]}]},
+        {"personalise": True},
+        {"private": "head"},
+        {"stream": 1},
+    ],
+)
+def test_models_may_differ_a_little_or_on_purpose(change):
+    config = {"algorithm": {"name": "diffusion"}, "screen": [{"name": "average"}]}
+    near, far = (np.array([[1, gap], [1, -gap]]) for gap in (0.19, 0.22))
+    assert "21%" in advise_on_disagreement(config, far)
+    assert not advise_on_disagreement(config | change, far)
+    for models in (near, 0 * far, [*far, None], [*far, np.ones(3)]):
+        assert not advise_on_disagreement(config, models)

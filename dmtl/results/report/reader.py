@@ -7,7 +7,7 @@ an 'end' event. In this module ``rows`` are evaluations, and k is the number of 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -46,6 +46,7 @@ __all__ = [
     "describe_tuning",
     "format_spec",
     "read_baseline_metrics",
+    "read_final_models",
     "read_run",
 ]
 
@@ -401,6 +402,13 @@ def _build_link_column(rows: list[dict[str, Any]], key: str, k: int) -> Column:
         if len(values) == k:
             table[index] = [np.nan if value is None else value for value in values]
     return table
+
+
+def read_final_models(folder: Path, ranks: int) -> Iterator[Vec | None]:
+    """Yield each rank's final model, or None if it is missing or its state is too large to read in passing."""
+    states = open_run(folder).results
+    for rank in range(ranks):
+        yield _read_model(read_arrays(states.get(f"rank-{rank:04d}.npz"), ("model.x",), max_bytes=2**24))
 
 
 def _read_model(arrays: Mapping[str, Any]) -> Vec | None:
