@@ -32,6 +32,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerated
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.question import Question, Reach, compute_vote
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import each, number
@@ -62,6 +63,10 @@ GROWTH = 1.5
 """The length of the run at a check, relative to its length at the previous one."""
 NOISE_FACTOR = 100
 """The factor by which the limit is relaxed for a noisy loss, which never becomes constant."""
+_MIN_OSCILLATION_ROUNDS = 1000
+"""Before this round, a model that oscillates must come to rest like any other."""
+_MAX_NET_SHARE = 0.25
+"""A model oscillates if its move since the last check is at most this share of what steps like its last would cover."""
 _FIRST_ORDER_WEIGHT = 0.1
 """The weight of the first-order change. It detects moves of coupled tasks that hardly show in their losses."""
 INITIAL_LOSS_SHARE = 0.01
@@ -146,6 +151,10 @@ class Until(Wrapped[State]):
     With ``bounded`` votes a mean loss is not compared with the last one. Each rank compares its own, and the mean is
     that of these changes, each of at most a quarter. So a rank with huge losses has no more say than any other.
 
+    A screen can keep models oscillating for ever. With ``info``, a check after 1,000 rounds leaves out the ranks that
+    oscillate. If all others have settled, a second reduction ends the run unless the ranks' losses have on average
+    fallen by more than the limit, or risen by 100 times the limit.
+
     The wrapper needs every message, and trusts every rank to follow the protocol.
 
     Ours, with the extrema of Cortes, Automatica 44, 2008, and the averages of Kibangou, CDC 2011.
@@ -166,6 +175,8 @@ class Until(Wrapped[State]):
     """Whether a rank stops once it has reached the goal. If not, it goes on because other ranks need its steps."""
     bounded: bool = False
     """Whether the ranks judge the change of the mean loss by bounded votes."""
+    info: GraphInfo | None = field(default=None, repr=False)
+    """The graph, if oscillating models count as settled. Its exact average is only worked out when it is needed."""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method; raise ConfigError for a metric that the task does not have."""
@@ -233,6 +244,8 @@ class Until(Wrapped[State]):
             if answer <= limit:
                 return f"no rank's predictions changed by more than {limit:.2g} of their {unit} in the last third"
             return f"a rank's predictions may still change by {answer:.2g} of their {unit}"
+        if state.over and self._tolerates_oscillation(state):
+            return "the models rest or oscillate, and their losses no longer fall on average"
         if figure == SETTLED:
             return f"{self._describe_change(state)} of its size in the last third"
         if figure == STALLED and self.bounded:
@@ -246,7 +259,8 @@ class Until(Wrapped[State]):
         """Return in words by how much the losses changed before the last check."""
         if not state.over:
             subject = "the mean loss" if self.noisy else "a loss"
-            return f"{subject} still changed by {state.answer:.2g}"
+            bound = "at least " if self._tolerates_oscillation(state) else ""
+            return f"{subject} still changed by {bound}{state.answer:.2g}"
         if self.noisy:
             return f"the mean loss changed by less than {NOISE_FACTOR * self._limit:.2g}"
         return f"no loss changed by more than {self._limit:.2g}"
@@ -255,7 +269,7 @@ class Until(Wrapped[State]):
         """Send the method's message or, during a check, a message with one number in all its entries."""
         if state.pause <= 0:
             return self.inner.send(state.inner, self._make_inner_view(state, view))
-        return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
+        return make_pause_message(state.asked, self._choose_reach(state, state.pause), self.shape, state.x.dtype)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
         """Let the method compute while its messages are in transit, unless it is paused or has stopped."""
@@ -280,16 +294,17 @@ class Until(Wrapped[State]):
             return state
         if state.pause > 0:
             trust = view.trust if state.pause == 1 else state.trust
-            question = state.asked.advance(inbox, self.reach)
+            question = state.asked.advance(inbox, self._choose_reach(state, state.pause))
             return self._end_check_if_ready(state._replace(asked=question, trust=trust, pause=state.pause + 1), task)
         inner_view = self._make_inner_view(state, view)
         mix._set_view(inner_view)
         inner = self.inner.step(state.inner, inbox, mix, task, inner_view)
+        previous_model = state.x
         state = state._replace(x=inner.x, inner=inner, round=state.round + 1, pause=0)
         steps = self._count_steps(state)
         if steps >= state.question:
             # A check leaves the method's state alone, whose arrays may differ in length between the nodes of a batch.
-            arguments = (state, task, self._make_inner_view(state, view))
+            arguments = (state, task, self._make_inner_view(state, view), previous_model)
             return each(lambda *own: self._begin_check(*own)._replace(inner=None), *arguments)._replace(inner=inner)
         # The first check has no earlier one, so it compares with the model at two thirds of its steps.
         is_early = self._uses_predictions and state.answer == np.inf and GROWTH * steps <= state.question
@@ -337,9 +352,22 @@ class Until(Wrapped[State]):
         """
         return view._replace(round=state.round, trust=state.trust if state.pause < 0 else view.trust)
 
-    def _begin_check(self, state: State, task: Task, view: View) -> State:
+    def _tolerates_oscillation(self, state: State) -> bool:
+        """Return whether the check is late enough for that. The first check of a continued run spans too few rounds."""
+        return self.info is not None and state.round >= _MIN_OSCILLATION_ROUNDS and isfinite(state.answer)
+
+    def _choose_reach(self, state: State, pause: int) -> Reach:
+        """Return the parameters of the reduction in this round of a pause: the maximum, and after it perhaps a mean."""
+        if self.info and pause > self.reach.diameter and self._tolerates_oscillation(state):
+            return Reach(self.reach.diameter, self.info.roots)
+        return self.reach
+
+    def _begin_check(self, state: State, task: Task, view: View, previous_model: Vec) -> State:
         """Begin a check, to which this rank contributes its own measurement."""
         value, has_value = self._measure_progress(state, task, view)
+        if self._tolerates_oscillation(state):
+            path = self._count_steps(state) * (1 - 1 / GROWTH) * np.linalg.norm(state.x - previous_model)
+            value = 0.0 if np.linalg.norm(state.x - state.before) <= _MAX_NET_SHARE * path else value
         if self._uses_votes:
             previous_loss = state.last
             state = state._replace(last=value)
@@ -352,10 +380,17 @@ class Until(Wrapped[State]):
 
         The run is over if the goal or the limit ``most`` of rounds is reached.
         """
-        answer = state.asked.get_answer(self.reach)
+        reach = self._choose_reach(state, state.pause - 1)
+        answer = state.asked.get_answer(reach)
         if answer is None:
             return state
         verdict = self._judge_answer(answer, state, task)
+        if reach is not self.reach:
+            verdict = verdict._replace(
+                reached=verdict.reached and -answer <= NOISE_FACTOR * self._limit, answer=abs(answer)
+            )
+        elif verdict.reached and self._tolerates_oscillation(state):
+            return state._replace(asked=each(_begin_mean_fall, task, state.x, state.last, state.start))
         if self.goal.figure == STALLED:
             next_check = self._count_steps(state) + int(self._limit)
         else:
@@ -430,6 +465,12 @@ def _measure_change(task: Task, x: Vec, previous_model: Vec, previous_loss: floa
     # The slope counts as well, because an oscillating loss may have returned to its previous value.
     slope = _FIRST_ORDER_WEIGHT * abs(float(task.grad(x) @ (x - previous_model)))
     return max(abs(loss - previous_loss), slope) / max(loss + INITIAL_LOSS_SHARE * initial_loss, _TINY)
+
+
+def _begin_mean_fall(task: Task, x: Vec, previous_loss: float, initial_loss: float) -> Question:
+    """Return the reduction that averages the relative falls of the ranks' losses since the last check."""
+    loss = float(task.loss(x))
+    return Question.begin((previous_loss - loss) / max(loss + INITIAL_LOSS_SHARE * initial_loss, _TINY), True, x.dtype)
 
 
 def _measure_prediction_change(task: Task, initial_loss: float, x: Vec, previous_model: Vec) -> float:
