@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["Component", "default"]
+__all__ = ["Component", "Unstated", "default"]
 
 if TYPE_CHECKING:
     default = property
@@ -38,6 +38,19 @@ else:
             if instance is None:  # A dataclass looks on the class for the default of a field.
                 raise AttributeError(self.name)
             return self.get(instance)
+
+
+class Unstated(float):
+    """The default of a setting that the planner may replace. Its type tells it from the same number stated by the user.
+
+    The type survives pickling, copying and ``dataclasses.replace``.
+    """
+
+    __slots__ = ()
+
+    def __array_ufunc__(self, ufunc: Any, method: str, *operands: Any, **options: Any) -> Any:
+        """Compute as a plain float. Otherwise numpy would promote single precision to double."""
+        return getattr(ufunc, method)(*(float(self) if operand is self else operand for operand in operands), **options)
 
 
 class Component:
