@@ -120,6 +120,13 @@ def test_an_optional_rng_that_takes_no_generator_keeps_its_default(kind, functio
     np.testing.assert_array_equal(simulate(**{kind: function}), expected)
 
 
+def test_an_attack_may_pass_its_optional_rng_to_scikit_learn():
+    check_random_state = pytest.importorskip("sklearn.utils").check_random_state
+    expected = simulate(attack=lambda rows: check_random_state(None).normal(rows[0]))
+    models = simulate(attack=lambda rows, rng=None: check_random_state(rng).normal(rows[0]))
+    np.testing.assert_array_equal(models, expected)
+
+
 def test_an_error_with_the_generator_is_not_replaced_by_one_with_the_default():
     with pytest.raises(dmtl.ConfigError, match="Generator' object has no attribute 'gauss'"):
         simulate(screen=lambda rows, rng=None: rng.gauss(rows[0]))
