@@ -79,6 +79,7 @@ def lightning_callback(
 
     ``fit(ckpt_path=...)`` resumes the network too. When the training ends, the peer leaves the network, and the
     checkpoints of the last step hold the final model, except those that a monitored metric has selected.
+    If ranks name one log, the lowest keeps it, and the others write into subfolders such as ``rank-0001``.
 
     Parameters
     ----------

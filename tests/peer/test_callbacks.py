@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import shutil
 import socket
 
@@ -227,7 +228,7 @@ def test_sites_with_their_own_dirpath_keep_their_logs_apart_if_the_last_checkpoi
 
 @pytest.mark.filterwarnings("ignore:.*exists and is not empty", "ignore:.*there is no last checkpoint")
 def test_a_second_start_with_a_common_numbered_version_says_that_it_starts_afresh(tmp_path):
-    settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: 0, "max_steps": 5}
+    settings = {"saver": lambda rank: {"save_last": True}, "version": lambda rank: 4711, "max_steps": 5}
     settings |= {"log_every_n_steps": 1}
     with_lightning(tmp_path, "average", **settings)
     with pytest.warns(UserWarning, match="starts afresh.*its own version or dirpath"):
@@ -238,6 +239,61 @@ def test_every_site_writes_its_logs_whatever_rank_lightning_has_read_from_slurm(
     monkeypatch.setattr(needs("lightning.pytorch.utilities", "lightning").rank_zero_only, "rank", 2)
     with_lightning(tmp_path, "average", version=lambda rank: f"site{rank}", max_steps=2, log_every_n_steps=1)
     assert len([*tmp_path.glob("*/site*/metrics.csv")]) == 3
+
+
+SLURM = """
+import os, sys, warnings
+rank = os.environ.get("OMPI_COMM_WORLD_RANK") or os.environ["PMI_RANK"]
+os.environ.update(SLURM_PROCID=rank, SLURM_LOCALID=rank, SLURM_NODEID="0", SLURM_NTASKS="2", SLURM_JOB_ID="4711")
+os.environ.update(SLURM_NTASKS_PER_NODE="2", SLURM_JOB_NAME="sites")
+import lightning.pytorch as lightning, torch, dmtl
+from lightning.pytorch.loggers import CSVLogger
+
+class Line(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(1, 1)
+    def training_step(self, batch):
+        self.log("site", float(rank))
+        return self.layer(batch).sum()
+    def validation_step(self, batch):
+        self.log("validated_site", float(rank))
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+
+def train(name, loggers, saves):
+    with dmtl.join(out=name) as peer:
+        savers = [lightning.callbacks.ModelCheckpoint(save_last=True)] * saves
+        trainer = lightning.Trainer(
+            accelerator="cpu", devices=1, max_epochs=2, log_every_n_steps=1, logger=loggers, enable_checkpointing=saves,
+            callbacks=[dmtl.lightning_callback(peer), *savers], enable_progress_bar=False, enable_model_summary=False,
+        )
+        batches = torch.utils.data.DataLoader(torch.ones(2, 1))
+        if not saves:
+            trainer.validate(Line(), batches, verbose=False)
+        trainer.fit(Line(), batches, batches, ckpt_path="last" if saves else None)
+
+os.chdir(sys.argv[1])
+warnings.simplefilter("always", UserWarning)
+train("named", [CSVLogger("logs", name, "a", flush_logs_every_n_steps=1) for name in ("first", "second")], False)
+for name in ("started", "restarted"):
+    train(name, CSVLogger("numbered", version=int(os.environ["SLURM_JOB_ID"])), True)
+"""
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+def test_under_slurm_each_log_has_one_writer_and_a_numbered_restart_warns(mpirun, tmp_path):
+    needs("lightning.pytorch", "lightning")
+    done = mpirun(2, "-c", SLURM, str(tmp_path))
+    assert done.returncode == 0, done.stderr
+    for name in ("first", "second"):
+        for rank, folder in enumerate(("a", "a/rank-0001")):
+            rows = [*csv.DictReader((tmp_path / "logs" / name / folder / "metrics.csv").read_text().splitlines())]
+            assert [float(row["site"]) for row in rows if row["site"]] == [rank] * 4
+            assert {float(row["validated_site"]) for row in rows if row["validated_site"]} == {rank}
+    assert done.stderr.count("silences the loggers of rank 1") == 1
+    assert done.stderr.count("this training starts afresh") == 2
 
 
 ACCELERATE = """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import sys
 import traceback
@@ -10,6 +11,7 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError
 from dmtl.peer._checkpoints import archive
+from dmtl.peer._checkpoints.member import allgather_values
 from dmtl.peer._frameworks.base import SiteCallback, is_same_folder, is_same_path
 from dmtl.peer._training.hooks import STATE_KEY
 from dmtl.peer.peer import end_training, flush_steps
@@ -19,6 +21,7 @@ from dmtl.runtime.observers import issue_warnings
 __all__ = ["LightningEvents"]
 
 _RESUME = "To resume, pass that path, or give each rank its own version or dirpath."
+_FILE_LOGGERS = ("CSVLogger", "TensorBoardLogger")
 
 
 def _asks_for_last(trainer: Any) -> bool:
@@ -36,14 +39,17 @@ class LightningEvents(SiteCallback):
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
         """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
         # Lightning has read this rank from SLURM_PROCID, and silences the loggers of all ranks but 0.
-        sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only.rank = trainer.global_rank
-        if stage != "fit":
+        rank_zero_only = sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only
+        if stage != "fit":  # Perhaps not all ranks evaluate, so they cannot compare their folders.
+            if rank_zero_only.rank and trainer.loggers:
+                issue_warnings([f"Lightning silences the loggers of rank {self._peer.rank} until fit is called."])
             return
+        rank_zero_only.rank = trainer.global_rank
         self._check_unused()
         refuse_ddp(self._peer.size)
         # The default logger takes the next free version number, and several ranks may take the same one.
         logger = trainer.logger
-        is_default = type(logger).__name__ in ("CSVLogger", "TensorBoardLogger") and logger.name == "lightning_logs"
+        is_default = type(logger).__name__ in _FILE_LOGGERS and logger.name == "lightning_logs"
         version = logger.version if is_default and isinstance(logger.version, str) else None
         path = (logger.log_dir if version else logger.save_dir) if is_default else None
         # Lightning has looked for ckpt_path="last" before this call, and will look in the same folder next time.
@@ -52,10 +58,24 @@ class LightningEvents(SiteCallback):
         if is_same_path(self._peer, path) and is_default and not (version and has_last):
             rank_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"), version=version)
             trainer.loggers = [rank_logger, *trainer.loggers[1:]]
-            # A logger does not show whether its number is fixed, but an earlier start has then used that number.
-            last = os.path.join(rank_logger.root_dir, f"version_{logger.version}", "checkpoints", "last.ckpt")
-            if has_last and not trainer.ckpt_path and os.path.exists(last):
+            # A logger does not show whether its number is fixed, so each start of a rank has taken the next one.
+            paths = glob.glob(os.path.join(glob.escape(rank_logger.root_dir), "version_*", "checkpoints", "last.ckpt"))
+            if has_last and not trainer.ckpt_path and (last := max(paths, key=os.path.getmtime, default="")):
                 issue_warnings([f"this training starts afresh, and ckpt_path='last' does not find {last}. {_RESUME}"])
+
+    def on_fit_start(self, trainer: Any, module: Any) -> None:
+        """Leave a common log to the lowest rank. The checkpoints have their folder already, and do not follow."""
+        paths = [logger.log_dir and os.path.realpath(logger.log_dir) for logger in trainer.loggers]
+        lower_paths = allgather_values(self._peer, paths)[: self._peer.rank]
+        for logger, path in zip(trainer.loggers, paths, strict=True):
+            if not (path and any(isinstance(others, list) and path in others for others in lower_paths)):
+                continue
+            if any(base.__name__ in _FILE_LOGGERS for base in type(logger).__mro__):
+                version = logger.version if isinstance(logger.version, str) else f"version_{logger.version}"
+                logger._version = os.path.join(version, f"rank-{self._peer.rank:04d}")
+                logger._experiment = None
+            else:
+                issue_warnings([f"several ranks log into {path}. Give each rank's logger its own folder."])
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         """Attach the optimisers, and load the state of the network if the Trainer resumes."""
