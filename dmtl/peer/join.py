@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, has_loop_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
-from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.types import Method
 from dmtl.experiment.settings import combine_settings, merge_options, normalise_specs, to_spec
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
@@ -114,8 +114,9 @@ def join(
 
     Notes
     -----
-    Layers may be unfrozen or added during training if all ranks do the same at the same point of the loop. Averages of
-    16-bit models travel in 16 bits. A site that has finished stays in the exchange until all have finished.
+    Layers may be unfrozen or added during training if all ranks do the same at the same point of the loop. Under
+    ``kind="gradient"`` they need one seed or `Peer.agree`. Averages of 16-bit models travel in 16 bits. A site that has
+    finished stays in the exchange until all have finished.
 
     Examples
     --------
@@ -154,10 +155,17 @@ def join(
     buffers = [buffers] if isinstance(buffers, str) else buffers
     peer = Peer(backend, loop, private, buffers, resolved_method, start, weight_limit)
     if make_backend is _make_process_backend:
-        atexit.register(close_at_exit, peer)
+        atexit.register(_close_or_abort, peer)
     else:
         thread_context.peers.append(peer)
     return peer
+
+
+def _close_or_abort(peer: Peer) -> None:
+    try:
+        close_at_exit(peer)
+    except DmtlError as error:  # Python ignores errors at exit, whereas the hook ends an MPI job with their code.
+        sys.excepthook(type(error), error, error.__traceback__)
 
 
 def _warn_of_substitute(coupling: Coupling) -> None:

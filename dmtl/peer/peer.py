@@ -185,7 +185,8 @@ class Peer:
         ConfigError
             If `model` is not a model, or its names, shapes or kind differ from those of the other ranks.
         DivergedError
-            If the model is not finite.
+            If the model is not finite, or 64 gradients in a row. The loop must skip the step of such a gradient, as
+            ``GradScaler`` does, whose ``unscale_`` goes before this call.
 
         Examples
         --------
@@ -261,7 +262,7 @@ class Peer:
     def agree(self, model: M) -> M:
         """Give all ranks the initial weights of one of them. All ranks call it before they train.
 
-        A loop that uses `optimizer` need not call it.
+        A loop that uses `optimizer` need not call it. Later it takes a layer that was just added or unfrozen.
 
         Parameters
         ----------
@@ -534,6 +535,7 @@ class Peer:
         """
         checkpoints = self._checkpoints
         self.settle()
+        self._models.note_saved(parts)
         checkpoints.save(parts, synchronised=self.size == 1 or bool(self._scheduler.connection))
 
     def restore(self, **parts: Any) -> dict[str, Any]:
@@ -580,6 +582,8 @@ class Peer:
             raise ConfigError("restore comes after an average or a step. Call it before the first one.")
         checkpoints = self._checkpoints
         values = {} if self._scheduler.connection else checkpoints.restore(parts)
+        if not self._scheduler.connection:
+            self._models.note_restored(parts)
         self._connect_learners()
         return values
 
@@ -732,6 +736,7 @@ def end_training(peer: Peer) -> bool:
     peer._loop.has_new_metrics |= bool(peer._loop.following)  # The report needs these even without a log call.
     peer._scheduler.serve_until_idle(is_final=True)
     peer._has_training_ended = True
+    peer._models.check_finite()
     _report_following(peer)
     was_averaged = peer.averages > exchanges_before and not (isinstance(peer._method, Coupling) or peer._learner_group)
     return peer._optimizers.finalise_models() or was_averaged

@@ -146,6 +146,27 @@ def test_a_gradient_that_is_not_finite_stays_and_counts_as_zero(overlapped, scre
     np.testing.assert_allclose(results, expected, atol=1e-12)
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("runs", "count"),
+    [([63, 1, 63, 1], 0), ([64, 1], 64), ([0, 3, 2], 2), ([0, 3, 1], 0)],
+    ids=["below the limit", "at the limit", "two at the end", "one at the end"],
+)
+def test_gradients_that_stay_not_finite_end_the_job(runs, count):
+    def train():
+        with dmtl.join() as peer:
+            for value in np.repeat([np.nan, 1.0] * 2, [*runs, 0, 0][:4]):
+                peer.average(np.full(2, value if peer.rank else 1.0), kind="gradient")
+
+    if count:
+        with pytest.raises(dmtl.DivergedError, match=f"last {count} gradients of rank 1 .* Lower the step size"):
+            record_warnings(train, ranks=2)
+    else:
+        text = record_warnings(train, ranks=2)
+        assert text.count("leaves out a gradient") == 1
+        assert "unscale_" not in text
+
+
 def test_a_checkpoint_keeps_the_kind_of_an_unfinished_exchange():
     def train(states=None):
         with dmtl.join() as peer:

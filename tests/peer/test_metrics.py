@@ -104,7 +104,7 @@ def test_a_value_with_a_negative_weight_enters_no_mean_of_neighbours(monkeypatch
     swap_vector = TensorChannel.swap_vector
 
     def swap_falsely(channel, vector, edges):
-        return swap_vector(channel, vector if channel.view.rank else np.array([5.0, -1000.0]), edges)
+        return swap_vector(channel, vector if channel.view.rank else np.array([5.0, 1.0, -1000.0]), edges)
 
     monkeypatch.setattr(TensorChannel, "swap_vector", swap_falsely)
     results, _ = spawn_and_record(lambda peer: peer.average(VALUES[peer.rank], kind="metric"), topology="complete")
@@ -119,4 +119,35 @@ def test_a_site_that_has_finished_passes_on_the_values_of_the_others():
     results, texts = spawn_and_record(evaluate)
     np.testing.assert_allclose(results[::2], VALUES.mean())
     np.testing.assert_allclose(results[1::2], [[VALUES.mean(), VALUES[1::2].mean()]] * 4)
-    assert not texts
+    assert ["leaves out sites that have finished" in text for text in texts] == [True] * 4
+
+
+def test_a_single_finished_site_is_noticed_far_from_it():
+    def evaluate(peer):
+        for _ in range(1 + bool(peer.rank)):
+            peer.average(1.0, ROWS[::-1][peer.rank], kind="metric")
+
+    assert ["leaves out sites" in text for text in spawn_and_record(evaluate)[1]] == [True] * 7
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("screen", ["average", "median"])
+@pytest.mark.parametrize("bad_value", [np.nan, -np.inf])
+def test_an_entry_that_is_not_finite_leaves_the_others_as_they_are(screen, bad_value):
+    def evaluate(first_value):
+        def average(peer):
+            metrics = {"auc": 0.5 if peer.rank else first_value, "loss": VALUES[peer.rank]}
+            return list(peer.average(metrics, ROWS[peer.rank], kind="metric").values())
+
+        results, texts = spawn_and_record(average, screen=screen)
+        return np.array(results), texts
+
+    (results, texts), (expected, _) = evaluate(bad_value), evaluate(0.5)
+    np.testing.assert_array_equal(results[:, 1], expected[:, 1])
+    np.testing.assert_allclose(results[:, 0], [bad_value, *[0.5] * 7])
+    assert any("not finite" in text for text in texts)
+
+
+def test_a_number_with_a_private_name_comes_back_as_a_float():
+    with dmtl.join(private="head") as peer:
+        assert {*map(type, peer.average({"head": 1, "body": 2}, kind="metric").values())} == {float}

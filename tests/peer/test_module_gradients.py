@@ -3,6 +3,8 @@
 import copy
 import tracemalloc
 import warnings
+import weakref
+from contextlib import nullcontext
 from functools import partial
 
 import numpy as np
@@ -31,6 +33,17 @@ def compute_loss(layers, *seed, share=1.0):
     for index, layer in enumerate(layers):
         rows = layer(rows).tanh() if index == 0 or rng.random() < share else rows
     return (rows - targets).square().mean()
+
+
+def make_own_layers(seed):
+    return make_layers(seed, width=8)
+
+
+def take_step(peer, layers, step):
+    layers.zero_grad()
+    compute_loss(layers, step, peer.rank).backward()
+    peer.average(layers, kind="gradient")
+    torch.optim.SGD(layers.parameters(), 0.25).step()
 
 
 def flatten(*modules):
@@ -196,7 +209,7 @@ def test_grad_scaler_skips_an_overflow_and_the_rank_catches_up(overflowing_layer
     np.testing.assert_array_equal(second[2], second[0])
     assert np.abs(first[2] - second[2]).max() > 0.1
     np.testing.assert_allclose(second[3], first[3], atol=1e-5)
-    assert ["rank 1" in text and "unscale_" in text for text in texts] == [True]
+    assert ["rank 1 leaves out" in text for text in texts] == [True]
 
 
 def test_weights_that_are_not_finite_end_the_job():
@@ -249,6 +262,148 @@ def test_no_rank_takes_the_trained_weights_of_another(first_kind):
         return flatten(layers).tobytes()
 
     assert len({*dmtl.spawn(train, ranks=3)}) == 3
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("as_list", [False, True])
+@pytest.mark.parametrize("has_scaler", [False, True])
+def test_a_loop_that_ends_in_overflows_fails_only_if_it_has_taken_their_steps(as_list, has_scaler):
+    layers = make_layers().float()
+    optimiser = torch.optim.SGD(layers.parameters(), 0.1)
+    scaler = torch.amp.GradScaler("cpu", enabled=has_scaler)
+    peer = dmtl.join()
+    for _ in range(40 if has_scaler else 1):
+        optimiser.zero_grad()
+        scaler.scale(np.inf * sum(weight.sum() for weight in layers.parameters())).backward()
+        scaler.unscale_(optimiser)
+        peer.average([weight.grad for weight in layers.parameters()] if as_list else layers, kind="gradient")
+        scaler.step(optimiser)
+        scaler.update()
+    with nullcontext() if has_scaler else pytest.raises(dmtl.DivergedError, match="weights of rank 0"):
+        peer.close()
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("change", ["unfreeze", "replace"])
+@pytest.mark.parametrize("remedy", ["", "seed", "agree", "own"])
+def test_a_later_layer_warns_once_if_it_differs_and_keeps_its_weights(change, remedy):
+    def train():
+        with dmtl.join(private="2", start="own" if remedy == "own" else "common") as peer:
+            layers = make_own_layers(0)
+            layers[2] = make_own_layers(10 + peer.rank)[2]
+            late_layer = make_own_layers(1 if remedy == "seed" else 1 + peer.rank)[1]
+            if change == "unfreeze":
+                layers[1] = late_layer.requires_grad_(False)
+            for step in range(2):
+                take_step(peer, layers, step)
+            layers[1] = late_layer.requires_grad_()
+            if remedy == "agree":
+                peer.agree(late_layer)
+            first_weights = flatten(late_layer)
+            for _ in range(2):
+                peer.average(layers, kind="gradient")
+        assert np.array_equal(flatten(late_layer), first_weights)
+        return first_weights.tobytes()
+
+    results, texts = spawn_and_record(train, topology="ring")
+    assert len({*results}) == (1 if remedy in ("seed", "agree") else 4)
+    assert ["peer.agree" in text for text in texts] == [True] * (0 if remedy else 4)
+
+
+@pytest.mark.parametrize("is_common", [False, True])
+def test_ranks_that_unfreeze_at_different_times_stay_in_step(is_common):
+    def train():
+        with dmtl.join() as peer:
+            layers = make_own_layers(0 if is_common else peer.rank)
+            for step in range(6):
+                layers[1].requires_grad_(step >= 1 + 2 * (peer.rank // 2))
+                take_step(peer, layers, step)
+        return peer.averages, peer.lost
+
+    results, texts = spawn_and_record(train, topology="ring")
+    assert results == [(6, frozenset())] * 4
+    assert sum("peer.agree" in text for text in texts) == (0 if is_common else 4)
+
+
+def train_in_stages(out, plan, stop=3):
+    """Train for three stages on a ring, with a checkpoint after each. The ``plan`` says what begins a stage."""
+    with dmtl.join(out=str(out), screen="auto") as peer:
+        first, second = make_own_layers(peer.rank), make_own_layers(10 + peer.rank)
+        parts = {"first": first, "second": second} if plan != "new" else {}
+        for stage in range(peer.restore(**parts).get("stage", 0), stop):
+            layers = second if plan == "second" and stage == 1 else first
+            if plan == "new":
+                layers = make_own_layers(10 * stage + peer.rank)
+            if plan == "head" and stage:
+                layers[2] = make_own_layers(stage)[2]
+            if plan == "shrink":
+                layers[0].weight.data *= 0.9
+            for step in range(3):
+                take_step(peer, layers, step)
+            peer.save(stage=stage + 1, **parts)
+    return flatten(layers, second)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("plan", ["new", "second", "head", "shrink"])
+def test_a_resumed_loop_agrees_exactly_where_the_uninterrupted_one_does(tmp_path, plan):
+    whole, texts = spawn_and_record(partial(train_in_stages, tmp_path / "whole", plan), topology="ring")
+    for stop in (1, 2, 3):
+        resumed, more = spawn_and_record(partial(train_in_stages, tmp_path / "parts", plan, stop), topology="ring")
+        texts += more
+    np.testing.assert_array_equal(resumed, whole)
+    assert not [text for text in texts if "weights" in text]
+
+
+@pytest.mark.parametrize("plan", ["new", "shrink"])
+def test_a_rank_that_resumes_without_a_state_stays_in_step(tmp_path, monkeypatch, plan):
+    def load_or_forget(peer, state):
+        load_state_dict(peer, state | {"models": {}} if peer.rank == 2 else state)
+
+    load_state_dict = dmtl.Peer.load_state_dict
+    monkeypatch.setattr(dmtl.Peer, "load_state_dict", load_or_forget)
+    spawn_and_record(partial(train_in_stages, tmp_path, plan, 1))
+    _, texts = spawn_and_record(partial(train_in_stages, tmp_path, plan))
+    assert any("peer.agree" in text for text in texts)
+    assert not any("does not share" in text for text in texts)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("passes_old", "is_earlier"), [(True, False), (False, False), (True, True)])
+def test_after_a_state_of_ones_own_a_module_is_new_once_the_trained_ones_have_returned(passes_old, is_earlier):
+    def train(saved=None):
+        with dmtl.join() as peer:
+            old, state = saved[peer.rank] if saved else (make_own_layers(0), None)
+            new = make_own_layers(1 + peer.rank)
+            if saved:
+                if is_earlier:
+                    del state["models"]["modules"]
+                peer.load_state_dict(state)
+            if passes_old or not saved:
+                take_step(peer, old, 0)
+            if saved:
+                peer.average(new, kind="gradient")
+            return flatten(new).tobytes() if saved else (old, peer.state_dict())
+
+    results, texts = spawn_and_record(partial(train, spawn_and_record(train)[0]))
+    agrees = passes_old and not is_earlier
+    assert (len({*results}), len(texts)) == ((1, 0) if agrees else (4, 4))
+
+
+def test_a_dropped_module_is_freed_and_its_sum_with_the_next_exchange():
+    def train():
+        with dmtl.join() as peer:
+            for _ in range(3):
+                layers = make_own_layers(peer.rank)
+                compute_loss(layers, 0).backward()
+                peer.average(layers, kind="gradient")
+                references = [weakref.ref(layers), weakref.ref(layers[0].weight)]
+                del layers
+                assert [reference() for reference in references] == [None, None]
+                assert "gradient 1" not in peer.state_dict()["models"]
+            return len(peer._scheduler.groups), len(peer._scheduler.channels)
+
+    assert spawn_and_record(train, ranks=2)[0] == [(1, 1)] * 2
 
 
 def test_a_sparse_gradient_is_refused():

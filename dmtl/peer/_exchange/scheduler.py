@@ -66,6 +66,8 @@ class SharedTensors(ABC):
     """Whether an exchange of the group adds to ``Peer.averages``."""
     essential = False
     """Whether it is an error if most neighbours have ended without this group."""
+    fingerprints: tuple[int, ...] = ()
+    """At most one hash, which a request lists among its served keys, so that neighbours compare it without a turn."""
     advice = "Give all ranks the same names and shapes, or name the layers that differ in private=."
     """The remedy if the ranks begin with different groups."""
 
@@ -140,7 +142,8 @@ class ExchangeScheduler:
                 self.connection, self.loop, vectors, group.dtype, half_precision, algorithm, self._weight_limit
             )
             saved_state = self.saved_channels.pop(group.key, {"round": 0})
-            missed_rounds = 0 if self.channels else self.rounds_behind
+            is_first = not self.channels and self.exchange_count == self._count_when_connected
+            missed_rounds = self.rounds_behind if is_first else 0
             channel.load_state_dict({**saved_state, "round": saved_state["round"] + missed_rounds})
             self.channels[group.key] = channel
         return self.channels[group.key]
@@ -253,7 +256,7 @@ class ExchangeScheduler:
         }
         if group:
             groups_by_key[group.key] = group
-            own_header = Header(group.key, tuple(groups_by_key), group.weight)
+            own_header = Header(group.key, (*groups_by_key, *group.fingerprints), group.weight)
         else:
             own_header = Header(
                 0, tuple(groups_by_key), max((candidate.weight for candidate in groups_by_key.values()), default=0.0)

@@ -110,12 +110,14 @@ class FlatTensors:
 
     def get_updated_source(self) -> Any:
         """Return the user's object or, if it has immutable arrays, a new object with the written values."""
-        replacements = {id(tensor): tensor.item() for tensor in self.tensors if type(tensor) is _Number}
+        replacements = {}
         for index, copy in self._staged.items():
             if not _is_writable(tensor := self.tensors[index]):
                 library = np if isinstance(tensor, np.ndarray) else tensor.__array_namespace__()
                 replacements[id(tensor)] = library.asarray(copy.reshape(tensor.shape))
-        return map_leaves(lambda leaf: replacements.get(id(leaf), leaf), self._source) if replacements else self._source
+        return map_leaves(
+            lambda leaf: leaf.item() if type(leaf) is _Number else replacements.get(id(leaf), leaf), self._source
+        )
 
     def unflatten(self, vector: Vec) -> list[Any]:
         """Split a vector (d,) into PyTorch tensors with these shapes and devices; on the CPU they are views of it."""

@@ -44,6 +44,11 @@ class ArrayMonitor:
         self._result_sample: Vec | None = None
         self._changed_exchanges = 0
 
+    @property
+    def parameters(self) -> list[Any]:
+        """The PyTorch parameters that are known to own the first of the loop's gradients."""
+        return [item for item in self._first_tensors.values() if type(item).__name__ == "Parameter"]
+
     def check_input(self) -> None:
         """Issue the warnings that are due for the tensors which the loop is about to exchange."""
         group = self._group

@@ -6,8 +6,12 @@ averaged. A *judge* is the user's function that returns the model's loss on held
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import zlib
+from collections.abc import Callable, Mapping
+from itertools import chain, compress, count
+from math import inf
 from typing import Any
+from weakref import WeakValueDictionary, finalize
 
 import numpy as np
 
@@ -16,14 +20,14 @@ from dmtl.core._needs import Content
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.peer._exchange.channels import split_into_chunks
-from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._exchange.scheduler import ExchangeScheduler, hash_key
 from dmtl.peer._tensors.arrays import FlatTensors, Signature, convert_to_floats, flatten_model, is_module, map_leaves
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import BufferMonitor, SharingRules, refuse_buffers
 from dmtl.peer._training.array_warnings import ArrayMonitor
 from dmtl.peer._training.plain_arrays import AveragedArrays, Kind, Metrics, ModuleGradients, SummedGradients, check_kind
 from dmtl.peer._training.probed import make_coupled_tensors
-from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors
+from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors, NamedTensors
 from dmtl.peer._training.starts import InitialWeights
 from dmtl.peer.pieces import TensorView
 
@@ -53,6 +57,16 @@ class ModelAverager:
         """The user's object that holds the tensors of each group."""
         self._modules: dict[tuple[int, ...], ModuleGradients] = {}
         """The group of each module whose gradients are averaged, by the ids of its parameters."""
+        self._module_tags: set[str] = set()
+        self._module_count = 0
+        """The highest number in the tag of a module, including those before the loop resumed."""
+        self._seen_parameters: WeakValueDictionary[int, Any] = WeakValueDictionary()
+        self._first_hashes: dict[int, int] = {}
+        """By its id, the hash with which each parameter began to train, or 0 if it needs no comparison."""
+        self._missing_count: float = 0
+        """The number of trained parameters that a resumed loop has yet to pass. Until then no module is surely new."""
+        self._trained_parts: dict[str, list[bool]] = {}
+        """For each module that ``Peer.save`` was given, by its name, which of its parameters had trained."""
         self._saved_states: dict[str, Any] = {}
         self._change: Vec | None = None
         """The change (d,) that ``finish`` adds to the model. It is valid once the messages have arrived."""
@@ -100,10 +114,11 @@ class ModelAverager:
             tensors.write(chunk + change[offset : offset + length], offset)
         return self._record_result(self._kind_in_flight, group)
 
-    def agree(self, model: Any, buffers: bool = True) -> Any:
+    def agree(self, model: Any, buffers: bool = True, may_change: bool = True) -> Any:
         """Give the model the initial weights on which the ranks agree; return it, or a new object if immutable."""
-        tensors = flatten_model(model, self._rules, buffers)
-        agreement = InitialWeights(tensors, TensorView(tensors.size, tensors.to_vector), may_change=True)
+        rules = self._rules._replace(strict=not self._scheduler.exchange_count)  # Later it may get a single layer.
+        tensors = flatten_model(model, rules, buffers)
+        agreement = InitialWeights(tensors, TensorView(tensors.size, tensors.to_vector), may_change)
         self._scheduler.connect(agreement)
         if self._scheduler.connection and not self._scheduler.is_synchronous:
             raise ConfigError(
@@ -115,7 +130,10 @@ class ModelAverager:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the states of coupled groups, the running sums, and the result of an unfinished exchange."""
-        state = self._saved_states | {group.tag: group.state_dict() for group in self._modules.values()}
+        modules = [group for ids, group in self._modules.items() if len(group.parameters) == len(ids)]
+        state = self._saved_states | {group.tag: group.state_dict() for group in modules}
+        if self._has_only_arrays and self._missing_count < inf:
+            state["modules"] = [self._module_count, len(self._first_hashes) + self._missing_count, self._trained_parts]
         for label, group in self._groups.items():
             if isinstance(group, CoupledTensors | SummedGradients):
                 state[_name_state(label)] = group.state_dict()
@@ -127,8 +145,47 @@ class ModelAverager:
         """Resume from a ``state_dict``."""
         self._change = saved_state.pop("change", None)
         self._kind_in_flight = saved_state.pop("kind", "")
+        self._module_count, self._missing_count, self._trained_parts = saved_state.pop("modules", (0, inf, {}))
         self._saved_states = saved_state
-        self.has_common_start = False
+
+    def note_saved(self, parts: Mapping[str, Any]) -> None:
+        """Note for the next ``state_dict`` which parameters of a checkpoint's modules have trained."""
+        self._trained_parts = {
+            name: [id(weight) in self._first_hashes for weight in part.parameters()]
+            for name, part in parts.items()
+            if is_module(part)
+        }
+
+    def note_restored(self, parts: Mapping[str, Any]) -> None:
+        """Take over which parameters of the restored modules have trained. Modules without any are then new."""
+        if len({*map(tuple, self._scheduler.backend.allgather([self._module_count]))}) > 1:
+            self._module_count = 0  # A rank lags, and its modules must get the tags of the others.
+        holders = {name: part for name, part in parts.items() if is_module(part) or type(part) in (dict, list, tuple)}
+        are_noted = all(is_module(part) and name in self._trained_parts for name, part in holders.items())
+        if are_noted and self._missing_count < inf:
+            self._missing_count = 0
+            for name, module in holders.items():
+                for weight in compress(module.parameters(), self._trained_parts[name]):
+                    self._set_first_hash(weight, 0)
+
+    def check_finite(self) -> None:
+        """Raise DivergedError if a loop that averages gradients ends with a model that is not finite."""
+        if any(isinstance(group, SummedGradients) and group.has_raised for group in self._scheduler.groups):
+            return  # The loop has caught that error.
+        for module_group in self._modules.values():
+            module_group.check_weights(module_group.parameters)
+        for label, group in self._groups.items():
+            if isinstance(group, SummedGradients):
+                group.check_weights(parameters := self._monitors[label].parameters)
+                group.check_overflows(inf if parameters else 2)  # A single overflow may be a skipped step.
+
+    @property
+    def _has_only_arrays(self) -> bool:
+        return all(isinstance(group, AveragedArrays) for group in self._scheduler.groups)
+
+    def _set_first_hash(self, weight: Any, value: int) -> None:
+        self._first_hashes[id(weight)] = value
+        finalize(weight, self._first_hashes.pop, id(weight), None)
 
     def _record_result(self, kind: str, group: AveragedTensors | CoupledTensors) -> Any:
         """Return the user's object with a group's result, which is a new object if its arrays are immutable."""
@@ -141,26 +198,60 @@ class ModelAverager:
     def _get_module_group(self, module: Any, weight: float | None) -> ModuleGradients:
         """Return the group of a module's gradients. Ranks match their modules by the order of their first use."""
         ids = tuple(map(id, module.parameters()))
+        weights = flatten_model(module, self._rules, buffers=False)
         if ids not in self._modules:
-            is_new = all(isinstance(group, AveragedArrays) for group in self._scheduler.groups)
-            is_new &= all(map(set(ids).isdisjoint, self._modules))  # An agreement would bypass the screen.
-            if self.has_common_start and is_new and self._scheduler.backend.settings.get("transport") != "async":
-                self.agree(module, buffers=False)
-            group = self._modules[ids] = ModuleGradients(self._scheduler, module)
-            sample = group.state_dict()["sample"]
-            matches = {tag: state["sample"] == sample for tag, state in self._saved_states.items() if "sample" in state}
-            group.tag = max(matches, key=matches.__getitem__, default=f"gradient {len(self._modules)}")
-            group.other_sums = self._saved_states.pop(group.tag, {}).get("sums", {})
-            self._scheduler.groups.append(group)
+            self._modules[ids] = self._add_module_group(module, weights)
         group = self._modules[ids]
         group.weight = group.weight if weight is None else weight
-        group.read_gradients(flatten_model(module, self._rules, buffers=False))
+        if weights.signature != group.signature:
+            groups = [other for other in self._scheduler.groups if isinstance(other, NamedTensors) and other.key]
+            averaged_ids = {id(tensor) for other in groups for tensor in other.model.tensors}
+            for entry, tensor in zip(weights.signature, weights.tensors, strict=True):
+                if id(tensor) not in self._first_hashes:
+                    is_common = id(tensor) in averaged_ids or repr(entry) in group.trained_entries
+                    self._set_first_hash(tensor, 0 if is_common else zlib.crc32(FlatTensors({"": tensor}).to_vector()))
+            if self.has_common_start:
+                group.fingerprints = (hash_key(*(self._first_hashes[id(tensor)] for tensor in weights.tensors)),)
+        group.read_gradients(weights)
+        return group
+
+    def _add_module_group(self, module: Any, weights: FlatTensors) -> ModuleGradients:
+        """Add a module's group, with its saved sums if it has any, and agree on the weights of an untrained module.
+
+        Ranks may resume from different states, so whether the agreement takes a turn does not depend on the state.
+        """
+        group = ModuleGradients(self._scheduler, module)
+        is_unseen = not any(id(weight) in self._seen_parameters for weight in group.parameters)
+        self._seen_parameters.update({id(weight): weight for weight in group.parameters})
+        sample = group.state_dict()["sample"]
+        samples = {tag: state["sample"] for tag, state in self._saved_states.items() if "sample" in state}
+        saved_tag = next((tag for tag in samples if samples[tag] == sample), "")
+        have_trained = [id(weight) in self._first_hashes for weight in weights.tensors]
+        is_new = not (saved_tag or self._missing_count or any(have_trained))  # Agreeing would bypass the screen.
+        may_be_saved = is_unseen and (self._missing_count or all(have_trained))  # The loop may have changed it since.
+        tags = chain([saved_tag], map("gradient {}".format, count(1 if may_be_saved else self._module_count + 1)))
+        group.tag = next(tag for tag in tags if tag and tag not in self._module_tags)
+        self._module_tags.add(group.tag)
+        self._module_count = max(self._module_count, int(group.tag.split()[1]))
+        if saved_tag or (may_be_saved and samples):
+            group.other_sums = self._saved_states.pop(saved_tag or next(iter(samples)))["sums"]
+        group.trained_entries = set(group.other_sums if saved_tag else ())
+        self._missing_count = max(self._missing_count - len(group.trained_entries), 0)
+        is_asynchronous = self._scheduler.backend.settings.get("transport") == "async"
+        if self.has_common_start and is_unseen and self._has_only_arrays and not is_asynchronous:
+            self.agree(module, buffers=False, may_change=is_new)
+            group.trained_entries.update(map(repr, weights.signature if is_new else ()))
+        self._scheduler.groups.append(group)
         return group
 
     def _get_group(
         self, model: Any, weight: float | None, judge: Callable[[], Any] | None, kind: str
     ) -> AveragedTensors | CoupledTensors:
         """Return a model's group, with its current tensors. A ``weight`` of None keeps the weight and the judge."""
+        for ids, module_group in list(self._modules.items()):
+            if len(module_group.parameters) < len(ids):  # The loop has dropped the module, or replaced a layer.
+                self._scheduler.groups.remove(self._modules.pop(ids))
+                self._scheduler.release_channel(module_group.key)
         if kind == "gradient" and is_module(model):
             return self._get_module_group(model, weight)
         # In a loop that also shares a module or an optimiser, arrays are metrics such as a loss: they are averaged.

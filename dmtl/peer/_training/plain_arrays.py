@@ -8,7 +8,7 @@ new gradient, as if it were a model, and returns how far the sum has moved. What
 one round remains as a difference between the sums, which later rounds make up for.
 
 A metric is the exact average of the weighted values over that of the weights. A missing message counts as NaN, which
-spreads to all ranks. They then take the mean of the first messages, which are their neighbours' own values.
+spreads to all ranks. For such entries they take the mean of the first messages, which are their neighbours' own values.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from math import inf, prod
 from typing import Any, Literal
+from weakref import ref
 
 import numpy as np
 
@@ -36,8 +37,15 @@ Kind = Literal["model", "gradient", "metric"]
 _CONTENTS = {"model": Content.MODEL, "gradient": Content.MODEL, "metric": Content.METRIC}
 """What the screen gets for each kind."""
 _NOT_THE_MEAN = "a metric is a neighbourhood's value, not the mean over all sites, {}. peer.log keeps each site's."
+_SITES_LEFT_OUT = "a metric leaves out sites that have finished or are waiting. Average it equally often on all ranks."
 _MISSED_STEPS = "rank {} has missed steps, and kind='gradient' needs equally many on all ranks. Use peer.optimizer."
-_OVERFLOW = "rank {} leaves out a gradient that is not finite. With GradScaler, call unscale_ before peer.average."
+_OVERFLOW = "rank {} leaves out a gradient that is not finite, and must skip this step. See help(peer.average)."
+_MAX_OVERFLOWS = 64
+"""So many gradients in a row that are not finite end the job. GradScaler begins at 2**16, and halves that for each."""
+_OTHER_WEIGHTS = (
+    "rank {} began to train a layer from other weights than a neighbour, and averaged gradients keep that difference. "
+    "Call peer.agree(layer) on all ranks when you add or unfreeze it, or seed it alike, or give join start='own'."
+)
 
 
 def check_kind(kind: Kind | None, model: Any, has_judge: bool, is_coupled: bool) -> str:
@@ -87,17 +95,23 @@ class Metrics(AveragedArrays):
         assert self.scheduler.connection is not None
         plan = self.scheduler.connection.plan
         channel = self.scheduler.get_channel(self, half_precision=self.model.half_precision)
+        values = np.empty((1, self.model.size), self.dtype)
+        access.read(values, 0)
         is_imperfect = channel.node.channel or plan.byzantine or plan.topology.directed
         if is_imperfect or not (edges and channel.node.screen.linear):
             channel.checks_metrics = False
             reason = "behind a screen, under attack, or on imperfect or one-way links"
             channel.warnings.warn_on_first_rank(_NOT_THE_MEAN.format(reason))
-            return super()._average_chunks(access, edges)
+            if not (is_finite := np.isfinite(values[0])).all():
+                channel.warnings.warn_once(f"rank {channel.view.rank} sends 0 for a metric that is not finite.")
+            means = np.where(is_finite, values[0], 0)
+            super()._average_chunks(make_vector_access([means], [means]), edges)
+            access.write([np.where(is_finite, means, values[0])], 0)
+            return channel
         edges.resolve()
-        terms = np.zeros(self.model.size + 1)
+        terms = np.zeros(self.model.size + 2)  # The weighted values, 1 if the rank contributes, and its weight.
         if is_requested := edges.own_header.key == self.key:
-            access.read(terms[None, :-1], 0)
-            terms = np.append(terms[:-1], 1) * (self.weight or 1.0)
+            terms = np.append(values.astype(float) * (self.weight or 1.0), [1.0, self.weight or 1.0])
         first_rows = channel.swap_vector(terms, edges)
         averaging = Averaging(terms)
         for _ in plan.info.roots:
@@ -106,13 +120,18 @@ class Metrics(AveragedArrays):
         sums = averaging.x
         for _ in range(edges.handshake.hops):  # With equal bits, all ranks take the same decisions.
             sums = np.maximum(sums, channel.swap_vector(sums, edges).max(axis=0))
-        is_valid = np.isfinite(first_rows).all(axis=1) & (first_rows[:, -1] >= 0)
+        is_valid = np.isfinite(first_rows[:, -1]) & (first_rows[:, -1] >= 0)
         channel.statistics = MessageStatistics(is_valid.astype(float), np.where(is_valid, 0, -1))
         if is_requested:
-            if not (np.isfinite(sums).all() and sums[-1] > 0):
-                sums = terms + first_rows[is_valid].sum(axis=0)
+            is_usable = is_valid[:, None] & np.isfinite(first_rows)
+            near_weights = terms[-1] + np.where(is_usable, first_rows[:, -1:], 0).sum(axis=0)
+            means = (terms + first_rows.sum(axis=0, where=is_usable)) / near_weights
+            np.divide(sums, sums[-1], out=means, where=(is_exact := np.isfinite(sums) & (0 < sums[-1] < inf)))
+            if not is_exact.all():
                 channel.warnings.warn_once(_NOT_THE_MEAN.format("because one is missing or not finite"))
-            access.write([sums[:-1] / sums[-1]], 0)
+            elif sums[-2] < 1 - 0.5 / plan.topology.size:
+                channel.warnings.warn_once(_SITES_LEFT_OUT)
+            access.write([means[:-2]], 0)
         return channel
 
 
@@ -121,6 +140,8 @@ class SummedGradients(AveragedArrays):
 
     is_finite = True
     """Whether the loop's gradient is finite. Otherwise it adds nothing to the sum, and stays as it is."""
+    has_raised = False
+    _overflow_count = 0
 
     def __init__(
         self, scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], tensors: FlatTensors, kind: str
@@ -144,12 +165,29 @@ class SummedGradients(AveragedArrays):
         """Average the sum with the loop's gradient, if that is finite."""
         if self.scheduler.rounds_behind:
             self._warn(_MISSED_STEPS)
+        self._overflow_count = 0 if self.is_finite else self._overflow_count + 1
+        self.check_overflows(_MAX_OVERFLOWS)
         if self.is_finite or not self.scheduler.connection:
             return super().exchange(edges)
         if self.snapshot is not None:
             self.snapshot[...] = 0
             self.snapshot = None
         return self.serve(edges, _OVERFLOW)
+
+    def check_overflows(self, limit: float) -> None:
+        """Raise DivergedError if at least ``limit`` of the latest gradients in a row were not finite."""
+        if self._overflow_count >= limit:
+            self._raise(f"last {self._overflow_count} gradients")
+
+    def check_weights(self, weights: Sequence[Any]) -> None:
+        """Raise DivergedError for a trainable weight that is NaN, or that is infinite like the last gradient."""
+        trainable = (weight for weight in weights if weight.requires_grad)
+        if any((weight.isnan() if self.is_finite else ~weight.isfinite()).any() for weight in trainable):
+            self._raise("weights")
+
+    def _raise(self, subject: str) -> None:
+        self.has_raised = True
+        raise DivergedError(f"the {subject} of rank {self.scheduler.backend.rank} are not finite. {STEP_SIZE_ADVICE}")
 
     def serve(self, edges: ActiveEdges | None, warning: str = _MISSED_STEPS) -> TensorChannel:
         """Average the sum without a new gradient. The loop gets this change with its next result."""
@@ -186,24 +224,38 @@ class ModuleGradients(SummedGradients):
 
     def __init__(self, scheduler: ExchangeScheduler, module: Any) -> None:
         super().__init__(scheduler, lambda: self.model, FlatTensors({}), "gradient")
-        self._parameters = list(module.parameters())
+        self._references = [ref(weight) for weight in module.parameters()]
+        self.trained_entries: set[str] = set()
+        """The names and shapes of the parameters that were agreed on, or had trained before the loop resumed."""
         self.other_sums: dict[str, Mat] = {}
         """The sum and the returned sum (2, n) of each parameter that the group does not hold at present."""
+
+    @property
+    def parameters(self) -> list[Any]:
+        """Those of the module's parameters that the loop still holds."""
+        return [weight for reference in self._references if (weight := reference()) is not None]
+
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Average the sum, and warn if a neighbour's fingerprint of the first weights differs."""
+        channel = super().exchange(edges)
+        requests = [header for header in edges.headers.values() if header.key == self.key] if edges else []
+        if any(value not in header.served_keys for header in requests for value in self.fingerprints):
+            self._warn(_OTHER_WEIGHTS)
+        return channel
 
     def state_dict(self) -> dict[str, Any]:
         """Return the sum of each parameter, and a sample of the weights, by which a resumed loop finds the module."""
         parts = self._split(np.stack([self._sum, self._returned_sum]))
-        sample = repr([weight.detach().flatten()[:1].tolist() for weight in self._parameters])
+        sample = repr([weight.detach().flatten()[:1].tolist() for weight in self.parameters])
         return {"sums": self.other_sums | dict(zip(map(repr, self.signature), parts, strict=True)), "sample": sample}
 
     def read_gradients(self, weights: FlatTensors) -> None:
         """Make the gradients of the shared ``weights`` the group's tensors, with zeros in place of None."""
-        gradients = [weight.grad for weight in self._parameters if weight.grad is not None]  # Private ones count too.
+        gradients = [weight.grad for weight in self.parameters if weight.grad is not None]  # Private ones count too.
         if any(weight.grad is not None and weight.grad.is_sparse for weight in weights.tensors):
             raise ConfigError("the module has a sparse gradient. Give its layers sparse=False, or use peer.optimizer.")
         self.is_finite = all(gradient.is_sparse or gradient.isfinite().all() for gradient in gradients)
-        if not (self.is_finite or weights.norm() < inf):
-            raise DivergedError(f"the weights of rank {self.scheduler.backend.rank} are not finite. {STEP_SIZE_ADVICE}")
+        self.check_weights(() if self.is_finite else weights.tensors)
         if weights.signature != self.signature:
             sums = self.other_sums = self.state_dict()["sums"]
             parts = [sums.pop(repr(entry), np.zeros((2, prod(entry[1])))) for entry in weights.signature]
@@ -214,10 +266,12 @@ class ModuleGradients(SummedGradients):
 
     def fill_gradients(self) -> Any:
         """Return the module. A gradient stays None if no rank has one, so that its sum has moved by rounding only."""
-        for weight, result, part in zip(self._weights.tensors, self.model.tensors, self._split(self._sum), strict=True):
+        weights = self._weights
+        del self._weights  # The loop may drop the module.
+        for weight, result, part in zip(weights.tensors, self.model.tensors, self._split(self._sum), strict=True):
             if weight.grad is None and (result.abs() > 16 * np.spacing(abs(part).max(initial=0))).any():
                 weight.grad = result
-        return self._weights.get_updated_source()
+        return weights.get_updated_source()
 
     def _split(self, array: Mat) -> list[Mat]:
         return np.split(array, np.cumsum([prod(shape) for _, shape in self.signature]), axis=-1)[:-1]
