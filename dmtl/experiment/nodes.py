@@ -30,7 +30,8 @@ from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.checks import check_rank
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.specs import find_builtin_method
-from dmtl.experiment.termination import MAX_TRIAL_ROUNDS, is_gap_criterion, parse_stop
+from dmtl.experiment.termination import DEFAULT_STOP, MAX_TRIAL_ROUNDS, is_gap_criterion, parse_stop
+from dmtl.formats.table import FIRST_FORMAT_WITH_OSCILLATION_END
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.screens.average import Average
@@ -209,6 +210,8 @@ class NodeFactory:
         # The largest change needs no average, and neither does a run that ends before any answer can arrive.
         needs_averages = goal.figure != SETTLED or (is_noisy and info.diameter < self.config.rounds)
         reach = Reach(info.diameter, info.roots if needs_averages else ())
+        may_oscillate = self.config.stop == DEFAULT_STOP and not (self.screen.linear or is_noisy or self.byzantine)
+        is_current = get_true_format(self.config) >= FIRST_FORMAT_WITH_OSCILLATION_END
         return Until(
             method,
             goal,
@@ -217,6 +220,7 @@ class NodeFactory:
             max(MIN_STEPS_BEFORE_CHECK, first_test, method.least_rounds),
             is_noisy,
             bounded=self._is_robust,
+            info=info if may_oscillate and is_current else None,
         )
 
     @property

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from typing import NamedTuple
+
 import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl import simulate
+from dmtl import Algorithm, simulate
 from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -144,3 +147,54 @@ def test_a_metric_of_the_users_own_counts_if_one_rank_has_it(monkeypatch):
         simulate("ring", tasks, "diffusion", stop="val_loss=0.2", rounds=60)
     monkeypatch.setattr(type(tasks[0]), "evaluate", lambda task, w: {"val_loss": 0.1} if task is tasks[2] else {})
     assert simulate("ring", tasks, "diffusion", stop="val_loss=0.2", rounds=60).states[0].view.round < 40
+
+
+class Course(NamedTuple):
+    x: np.ndarray
+
+
+@dataclass(frozen=True)
+class Circling(Algorithm[Course]):
+    """A model that swings around a point near its task's minimiser, which moves by ``drift`` in each round."""
+
+    swing: float
+    drift: float = 0.0
+
+    def init(self, x0, task, view):
+        return Course(task.b + 1.0)
+
+    def send(self, state, view):
+        return (state.x,)
+
+    def step(self, state, inbox, mix, task, view):
+        # Neighbours swing in opposite directions, so that the mean loss hardly does.
+        swing = self.swing * (-1) ** view.rank * np.sin(2 * view.round)
+        return Course(task.b + 1.0 + swing + self.drift * view.round)
+
+
+def circle(method, **settings):
+    config = {"algorithm": method, "screen": "median", "stop": "settled=0.01%", "rounds": 1900} | settings
+    planned = plan(parse_config(config), tasks=quadratics(1) * 4)
+    nodes = [planned.node(rank) for rank in range(4)]
+    return nodes[0].algorithm, [state.model for state in run_nodes(nodes, planned.config.rounds)]
+
+
+def test_models_that_oscillate_behind_a_screen_end_at_the_first_check_after_1000_rounds():
+    method, states = circle(Circling(1e-3))
+    assert {(state.over, state.round) for state in states} == {(True, 1166)}
+    assert "oscillate" in method.ending(states[0])
+
+
+@pytest.mark.parametrize(
+    ("method", "settings"),
+    [
+        pytest.param(Circling(1e-3, -1e-6), {}, id="the mean loss falls"),
+        pytest.param(Circling(0.01, 3e-5), {}, id="the mean loss rises much"),
+        pytest.param(Circling(0, 1e-5), {}, id="the models drift"),
+        pytest.param(Circling(1e-3), {"screen": "average"}, id="no screen"),
+        pytest.param(Circling(1e-3), {"stop": "settled=0.009%"}, id="another criterion"),
+        pytest.param(Circling(1e-3), {"format": 19}, id="stored run"),
+    ],
+)
+def test_other_runs_go_on(method, settings):
+    assert not any(state.over for state in circle(method, rounds=1250, **settings)[1])
