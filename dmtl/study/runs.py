@@ -21,7 +21,11 @@ from typing import Any
 from dmtl._inputs.files import open_regular
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.formats._reading import skip_if_absent
-from dmtl.formats.table import FIRST_FORMAT_WITH_COMPETING_GRAPHS, FIRST_FORMAT_WITH_FAIR_STREAMS
+from dmtl.formats.table import (
+    FIRST_FORMAT_WITH_COMPETING_GRAPHS,
+    FIRST_FORMAT_WITH_FAIR_STREAMS,
+    FIRST_FORMAT_WITH_LIMITED_RHO,
+)
 from dmtl.results.folder import translate_write_errors
 from dmtl.study._mpi_run import run_on_mpi
 from dmtl.study._single_run import (
@@ -55,6 +59,7 @@ _PROGRESS_SECONDS = 15.0
 
 def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
+    from dmtl.core._component import Unstated
     from dmtl.experiment._planner.evaluations import shorten_interval
     from dmtl.experiment.config import get_true_format, hash_config, is_stated, parse_config, select_result_settings
     from dmtl.experiment.specs import GivenClass
@@ -79,6 +84,10 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         text += f" {config.ranks} ranks"
     if config.planning.has_screened_step:
         text += " step of a screen"
+    method = getattr(config.algorithm, "component", None)
+    has_unstated = any(isinstance(getattr(method, name, None), Unstated) for name in config.algorithm)
+    if has_unstated and get_true_format(config) >= FIRST_FORMAT_WITH_LIMITED_RHO:
+        text += " unstated"  # PDMM() and PDMM(rho=1.0) have equal settings, but only the first adapts rho.
     if shorten_interval(config):  # Up to release 0.16.0, such a run was stored without a verdict on convergence.
         text += " judged"
     settings = select_result_settings(config)

@@ -14,6 +14,7 @@ import numpy as np
 from dmtl.algorithms.common.ball import project_onto_ball, project_onto_balls
 from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.coupled._couplings import find_max_edge_weight
+from dmtl.core._component import Unstated
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
@@ -70,7 +71,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
 
     strength: float = 0.1
     """weight of the norms, a number of at least 0: the largest force of a neighbour"""
-    sigma: float = 0.3
+    sigma: float = Unstated(0.3)
     """dual step, above 0, the same on all ranks; any value converges; unless stated, lowered as rho of 'pdmm' is"""
     step_size: Schedule | None = None
     """tau, the primal step; default: 1 / (L + 2 sigma deg), each rank its own"""

@@ -13,6 +13,7 @@ from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import Capped, compute_radii
 from dmtl.core._batched.ragged import find_layout, make_rank_array
 from dmtl.core._batched.values import count_nodes
+from dmtl.core._component import Unstated
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -82,7 +83,7 @@ class PDMM(Algorithm[State], Capped):
     partially separable structure", arXiv:2405.09490, 2024.
     """
 
-    rho: float = 1.0
+    rho: float = Unstated(1.0)
     """edge penalty, above 0; unless stated, a run without cap, screen or attack adapts it to graph and curvature"""
     theta: float = 0.5
     """averaging, above 0 and at most 1"""

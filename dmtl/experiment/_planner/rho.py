@@ -5,17 +5,18 @@ ADMM is then fastest if the proximal weight of a rank, which is rho times the de
 Real losses have many curvatures, and the flattest direction of their sum is unknown, because ranks share no Hessians.
 So h is only placed in a range. Its upper end follows from the mean eigenvalue m of a typical rank's Hessian, and its
 lower end is sqrt(m / L) times that, where L is the largest eigenvalue. The declared default moves no further than into
-this range. It stays as it is wherever the result could depend on it, as in screened or attacked runs.
+this range. It stays as it is wherever the result could depend on it, as in screened or attacked runs. It rises only on
+standardised rows, because otherwise one column of large numbers can decide m, and the other columns would hardly move.
 """
 
 from __future__ import annotations
 
-from math import sqrt
-from typing import Any, cast
+from math import inf, sqrt
 
 import numpy as np
 
 from dmtl.algorithms.one_model.dadmm import DEFAULT_RHO_SHARE
+from dmtl.core._component import Unstated
 from dmtl.core._decision import METHOD_PREFIX, Decision
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Vec
@@ -26,7 +27,7 @@ from dmtl.experiment.config import get_true_format
 from dmtl.experiment.solvers import is_gradient_only
 from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.stages.method import bind_and_wrap
-from dmtl.formats.table import FIRST_FORMAT_WITH_CHOSEN_RHO
+from dmtl.formats.table import FIRST_FORMAT_WITH_CHOSEN_RHO, FIRST_FORMAT_WITH_LIMITED_RHO
 
 __all__ = ["decide_rho"]
 
@@ -34,6 +35,11 @@ _MAX_CURVATURE = 1.75
 """The upper end of the range of h, in mean eigenvalues."""
 _MIN_CROSSINGS = 10
 """A run of fewer rounds than this over sqrt(g) keeps the default, since the fastest rho may start more slowly."""
+_USUAL_LAG = 60
+"""The rounds until the few local steps of 'dadmm' catch up with a rho that is hundreds of times below the default.
+
+With a factor F between the two, they take at most F / 3 rounds, and at least sqrt(F).
+"""
 _RIDGE = 0.03
 """The curvature is measured at the local model with this further ridge, relative to L."""
 
@@ -46,11 +52,8 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     members = setting, "bind", "init", "send", "step"
     if any(getattr(type(plan.method), member, None) is not getattr(parent, member, None) for member in members):
         return plan  # This subclass has a default or steps of its own.
-    log = get_decision_log(plan)
     default = getattr(plan.method, setting)
-    # An object such as PDMM(rho=1.0) states the value too, and only its identity tells it from the default.
-    is_declared = default is cast(Any, plan.method).__dataclass_fields__[setting].default
-    if not (is_declared and log.find_stated_value(METHOD_PREFIX + setting) is None and _is_exact(plan, facts)):
+    if not (isinstance(default, Unstated | None) and _is_exact(plan, facts)):
         return plan
     tasks = get_tasks(plan)
     curvatures = np.vstack(tasks.allgather("mean curvature", lambda rank: [_estimate_curvatures(tasks.get(rank))]))
@@ -61,14 +64,20 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
         return plan
     mean, largest = np.median(curvatures, axis=0)
     high = _MAX_CURVATURE * mean / sqrt(gap * (2 - gap)) / (2 if name == "dadmm" else degree)
-    low = 0 if name == "network-lasso" else high * sqrt(mean / largest)  # A larger sigma shortens its primal steps.
+    is_limited = get_true_format(plan.config) >= FIRST_FORMAT_WITH_LIMITED_RHO
+    may_rise = not (is_limited and (facts.tasks or plan.config.standardise == "none"))
+    # A larger sigma shortens the primal steps of 'network-lasso'.
+    low = high * sqrt(mean / largest) if may_rise and name != "network-lasso" else 0
     if low <= (default := default or DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
         return plan
     value = float(f"{np.clip(default, low, high):.2g}")  # The last digits differ between machines.
     reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."
-    if 0 < log.request.rounds * sqrt(gap) < _MIN_CROSSINGS:
+    log = get_decision_log(plan)
+    rounds = log.request.rounds or inf
+    lag = np.clip(_USUAL_LAG, sqrt(default / value), default / value / 3) if is_limited and name == "dadmm" else 0
+    if rounds * sqrt(gap) < _MIN_CROSSINGS or rounds < lag:
         value = float(default)  # It is recorded, so that the run keeps it if it is resumed for longer.
-        reason = f"{name!r} keeps {setting}={value:g}, because the run has few rounds for this graph."
+        reason = f"{name!r} keeps {setting}={value:g}, because the run is too short to gain from another value."
     log, method = log.change_method(plan.method, [Decision(METHOD_PREFIX + setting, value, reason)])
     log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
     return apply_decisions(plan, log, method=method, algorithm=bind_and_wrap(method, log.config, plan.info))

@@ -1,17 +1,23 @@
 """The penalty parameter of a primal-dual method follows the graph and the losses, where it changes only the speed."""
 
+import copy
+import pickle
 import tomllib
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms import PDMM
+from dmtl.algorithms import PDMM, NetworkLasso
+from dmtl.core._batched.values import Batched
 from dmtl.experiment.config import parse_config, to_toml
+from dmtl.study.runs import compute_run_key
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 DENSE = {"topology": "complete", "ranks": 16, "algorithm": "pdmm"}
+RELATED = {"data": "synthetic:features=5,clusters=1", "task": "least-squares"}
 
 
 def plan_method(**settings):
@@ -19,7 +25,7 @@ def plan_method(**settings):
 
 
 def make_tasks(ranks):
-    plan = dmtl.plan(parse_config({"data": "synthetic:features=5,clusters=1", "task": "least-squares"}), ranks)
+    plan = dmtl.plan(parse_config(RELATED), ranks)
     return [plan.node(rank).task for rank in range(ranks)]
 
 
@@ -37,9 +43,10 @@ def test_the_chosen_value_reaches_the_same_minimiser_sooner(graph, method, decla
     hessian = sum(task.curvature(np.zeros(6)) for task in tasks)
     minimiser = -np.linalg.solve(hessian, sum(task.grad(np.zeros(6)) for task in tasks))
     rounds = 90 if graph == "ring" else 30
+    chosen = plan_method(**RELATED, topology=graph, ranks=24, algorithm=method)
     chosen_error, declared_error = (
         np.abs(dmtl.simulate(graph, tasks, spec, rounds=rounds, curves=False).models - minimiser).max()
-        for spec in (method, declared)
+        for spec in (chosen, declared)
     )
     assert chosen_error < min(2e-3, declared_error / 5)
 
@@ -66,16 +73,42 @@ def test_a_short_run_keeps_the_declared_rho_also_when_it_is_resumed(method, data
     assert dmtl.plan(parse_config(tomllib.loads(to_toml(first.config)) | {"rounds": 500})).method == first.method
 
 
-def choose_rho(folder, factors):
+def test_rho_rises_only_on_standardised_rows():
+    ring = {"topology": "ring", "ranks": 32}
+    assert plan_method(**ring).rho > 1 == plan_method(**ring, standardise="none").rho
+    assert dmtl.plan(parse_config(DENSE | ring), tasks=make_tasks(32)).method.rho == 1
+    assert plan_method(standardise="none").rho < 0.2
+    assert plan_method(**ring, standardise="none", format=19).rho > 1
+
+
+def test_dadmm_moves_far_only_in_a_run_that_is_long_enough():
+    digits = {"algorithm": "dadmm", "data": "digits", "ranks": 8, "partition": "shards"}
+    declared, short, long = (plan_method(**digits, rounds=rounds).rho for rounds in (5, 30, 60))
+    assert declared == short > 100 * long
+    assert plan_method(**digits, rounds=30, format=19).rho == long
+    # A shorter distance needs fewer rounds, and so do the exact local solves of 'pdmm'.
+    assert (
+        plan_method(algorithm="dadmm", data="synthetic:rows=8", rounds=12).rho
+        < plan_method(algorithm="dadmm", data="synthetic:rows=8", rounds=5).rho
+    )
+    assert plan_method(**digits | {"algorithm": "pdmm"}, rounds=12).rho < 0.02
+
+
+def choose_rho(folder, factors, **settings):
     """Return rho for 16 ranks without a ridge, if the three features of the first are multiplied by ``factors``."""
     x, y = np.split(np.random.default_rng(0).normal(size=(480, 4)), [3], axis=1)
     x[:30] *= factors
     np.savez(folder / "rows.npz", x=x, y=y[:, 0], task=np.arange(480) // 30)
-    return plan_method(data=str(folder / "rows.npz"), task="least-squares:l2=0", standardise="none").rho
+    return plan_method(data=str(folder / "rows.npz"), task="least-squares:l2=0", standardise="none", **settings).rho
 
 
 def test_one_steep_loss_does_not_set_rho_for_all(tmp_path):
     assert choose_rho(tmp_path, 100) == choose_rho(tmp_path, 3) < 0.5
+
+
+def test_dadmm_needs_more_rounds_for_a_still_longer_distance(tmp_path):
+    assert choose_rho(tmp_path, 1000, algorithm="dadmm", rounds=100) > 1000
+    assert choose_rho(tmp_path, 1000, algorithm="dadmm", rounds=1000) < 2
 
 
 def test_one_loss_without_strong_convexity_keeps_the_declared_rho(tmp_path):
@@ -135,6 +168,32 @@ def test_a_subclass_that_accepts_stale_messages_keeps_the_declared_rho_where_the
 
 def test_an_object_without_a_stated_value_gets_the_chosen_one():
     assert plan_method(algorithm=PDMM()) == plan_method() != PDMM()
+
+
+@pytest.mark.parametrize("clone", [copy.deepcopy, replace, lambda method: pickle.loads(pickle.dumps(method))])
+def test_a_copied_object_is_planned_like_the_original(clone):
+    for method in (PDMM(), NetworkLasso()):
+        assert plan_method(algorithm=clone(method)) == plan_method(algorithm=method) != method
+    assert plan_method(algorithm=clone(PDMM(rho=1.0))).rho == 1
+
+
+def test_a_study_tells_an_unstated_value_from_the_same_stated_one():
+    for settings, count in (({}, 2), ({"format": 19}, 1)):
+        assert (
+            len({compute_run_key(DENSE | settings | {"algorithm": method}) for method in (PDMM(), PDMM(1.0))}) == count
+        )
+
+
+def test_an_unstated_value_is_a_plain_number_in_a_batch():
+    assert (PDMM().rho * Batched(np.ones((3, 2), np.float32))).dtype == np.float32
+
+
+@pytest.mark.parametrize(("method", "stated"), [("pdmm", "pdmm:rho=1"), ("network-lasso", "network-lasso:sigma=0.3")])
+@pytest.mark.parametrize("ranks", [4, 16])
+def test_an_unstated_value_computes_like_the_same_number_in_single_precision(method, stated, ranks):
+    settings = {"data": "synthetic", "ranks": ranks, "screen": "median", "rounds": 3, "dtype": "float32"}
+    first, second = (dmtl.simulate("ring", algorithm=spec, **settings).states[0].model for spec in (method, stated))
+    assert [array.tobytes() for array in first] == [array.tobytes() for array in second]
 
 
 @pytest.mark.parametrize("method", ["pdmm", "dadmm", "network-lasso"])
