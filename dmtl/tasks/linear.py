@@ -48,6 +48,7 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
     solution: Vec | None = field(default=None, kw_only=True)
     """(d,) The minimiser, if it was found while the task was built or its ridge was chosen. Otherwise it is None."""
     stackable: ClassVar[bool] = True
+    _has_bounded_gradient: ClassVar[bool] = False
 
     def with_ridge(self, l2: float, intercept_l2: float) -> Self:
         """Return a copy of the task with the ridge ``l2`` on its weights and ``intercept_l2`` on its intercepts."""
@@ -294,11 +295,19 @@ def compute_top_eigenvalue(x: Mat) -> float:
 
 
 def compute_shrunken_smoothness(task: LinearTask, factors: Vec) -> float:
-    """Return a task's smoothness if the squares of its features are multiplied by ``factors`` (p,), all at most 1."""
+    """Return a task's smoothness if the squares of its features are multiplied by ``factors`` (p,), all at most 1.
+
+    Unless the gradient is bounded, the steepest row counts with its larger weight in a mini-batch, on which the longer
+    step could otherwise diverge.
+    """
     x: Any = scale_rows(task.parts.train)
     roots = np.sqrt(np.append(factors, np.ones(x.shape[1] - len(factors))))
     shrunken_x = x.multiply(roots).tocsr() if is_sparse(x) else x * roots
     ridge = float(np.max(task._l2))
+    shrunken_eigenvalue = compute_top_eigenvalue(shrunken_x)
+    if task.batches > 1 and not task._has_bounded_gradient:
+        excess_weight = 1 / task.settings.batch - 1 / task.training_rows
+        shrunken_eigenvalue += excess_weight * compute_row_norms(shrunken_x, 2).max() ** 2
     eigenvalue = compute_top_eigenvalue(x)
-    share = compute_top_eigenvalue(shrunken_x) / eigenvalue if eigenvalue else 1.0
+    share = shrunken_eigenvalue / eigenvalue if eigenvalue else 1.0
     return float(share * (cast(Any, task).smoothness - ridge) + ridge)

@@ -87,6 +87,8 @@ class Logistic(RidgeSettings):
 class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
     """Logistic regression bound to data; see ``Logistic``. Its smoothness is sigma_max^2 / (4m) + l2."""
 
+    _has_bounded_gradient: ClassVar[bool] = True
+
     def curvature(self, w: Vec) -> Mat:
         """Return the Hessian X'diag(s (1 - s))X/m + l2 I, (d, d), where s = sigmoid(-y Xw).
 

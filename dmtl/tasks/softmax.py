@@ -76,6 +76,8 @@ class Softmax(RidgeSettings):
 class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
     """Multinomial logistic regression bound to data; see ``Softmax``. Its smoothness is sigma_max^2 / (2m) + l2."""
 
+    _has_bounded_gradient: ClassVar[bool] = True
+
     @property
     def dim(self) -> int:
         """The length d of the parameter vector."""

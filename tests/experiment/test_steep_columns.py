@@ -76,6 +76,11 @@ def test_a_rare_value_neither_slows_the_run_nor_moves_its_minimiser(table):
     assert train(table(rounds=300) | EARLIER).summary()["loss"].mean() > 1.5 * least_losses.mean()
 
 
+def test_the_longer_step_does_not_diverge_on_single_rows(table):
+    losses = train(table(loss="least-squares:batch=1", topology="ring", rounds=200)).summary()["loss"]
+    assert losses.median() < 0.3
+
+
 def test_huge_values_against_the_trend_give_no_wild_model(table):
     losses = train(table(1e5, rows=6, classes=2)).summary()["loss"]
     assert losses.max() < np.log(2)
@@ -139,7 +144,9 @@ def test_behind_a_screen_no_rank_takes_a_step_that_diverges(tmp_path):
 
 
 @pytest.mark.parametrize("form", [np.asarray, sparse.csr_array])
-@pytest.mark.parametrize(("loss", "classes"), [(LeastSquares(), 0), (Logistic(bias=False), 2), (Softmax(l2=0.5), 3)])
+@pytest.mark.parametrize(
+    ("loss", "classes"), [(LeastSquares(), 0), (Logistic(bias=False, batch=4), 2), (Softmax(l2=0.5, batch=4), 3)]
+)
 def test_the_shrunken_constant_is_that_of_the_shrunken_rows(loss, classes, form):
     x, y = draw_rows(classes)
     factors = np.array([0.01, 1, 0.25, 0.5, 0.1])
