@@ -24,7 +24,7 @@ from dmtl.data.sparse import to_dense
 
 __all__ = ["are_neighbours_unlike"]
 
-_LIKE_SHARE = 0.6
+_LIKE_SHARE = 2 / 3
 """Neighbours are like the task if they reach this share of the correlation that its own rows reach."""
 _STANDARD_ERRORS = 3.0
 """They also are if they fall short by fewer standard errors of a correlation than this."""
