@@ -128,7 +128,7 @@ class AdaptiveGossip(Algorithm[State]):
         centre = mix(0)
         is_used = mix._find_used(inbox.valid)
         if not cast(Likelihood, task).has_noise:
-            is_unlike = each(_check_likeness, state, centre, inbox.messages, inbox.valid, is_used, task)
+            is_unlike = each(_check_likeness, state, inbox.messages, inbox.valid, is_used, task)
             state = state._replace(is_unlike=is_unlike)
         return call_by_branch(self.update, state, centre, inbox.messages, inbox.valid, task, is_used)
 
@@ -233,7 +233,7 @@ class AdaptiveGossip(Algorithm[State]):
 
 
 @np.errstate(all="ignore")  # False proposals may overflow.
-def _check_likeness(state: State, centre: Vec, messages: Block, is_valid: Mask, is_used: Mask, task: Task) -> bool:
+def _check_likeness(state: State, messages: Block, is_valid: Mask, is_used: Mask, task: Task) -> bool:
     """Return the new ``is_unlike`` of a classifier, which its first update decides.
 
     A screen that drops neighbours may be finding the rank's cluster, so the check then no longer holds.
@@ -242,8 +242,7 @@ def _check_likeness(state: State, centre: Vec, messages: Block, is_valid: Mask, 
         return False
     if state.updates or not is_valid.any():
         return state.is_unlike
-    echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_valid) * state.echo
-    return are_neighbours_unlike(task, centre - echo, messages[is_valid, 0])
+    return are_neighbours_unlike(task, messages[is_valid, 0])
 
 
 def _propose(state: State, centre: Vec, echo: Vec, task: Task) -> State:

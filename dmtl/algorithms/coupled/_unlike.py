@@ -19,35 +19,34 @@ import numpy as np
 from dmtl._linear.numerics import compute_median
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Mat, Task, Vec
+from dmtl.core.types import Mat, Task
 from dmtl.data.sparse import to_dense
 
 __all__ = ["are_neighbours_unlike"]
 
-_LIKE_SHARE = 2 / 3
+_LIKE_SHARE = 0.75
 """Neighbours are like the task if they reach this share of the correlation that its own rows reach."""
-_STANDARD_ERRORS = 3.0
+_STANDARD_ERRORS = 2.5
 """They also are if they fall short by fewer standard errors of a correlation than this."""
-_MIN_CLASS_SHARE = 2 / 3
+_MIN_CLASS_SHARE = 0.8
 """A task whose labels have a smaller perplexity, as a share of the classes, needs its neighbours for its rare ones."""
 _MAX_ROWS = 200
 """More rows would cost time, and would let a large task outdo related small ones."""
 _TINY = 1e-300
 
 
-def are_neighbours_unlike(task: Task, centre: Vec, proposals: Mat) -> bool:
+def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     """Return whether the neighbours predict a classifier's rows far worse than these predict each other.
 
-    The neighbours predict by the first ``centre`` (d,), without the rank's own part, or by the median of their first
-    ``proposals`` (k, d), whichever is better.
+    The neighbours predict by the mean or the median of their first ``proposals`` (k, d), whichever is better.
     """
     rows = cast(Observations, cast(Likelihood, task)._get_observations(keeps_sparse=True))
     sample = np.flatnonzero(rows.weights)[:: ceil(len(rows.y) / _MAX_ROWS) or 1]
     scores_per_row = task.dim // rows.x.shape[1]
     classes, counts = np.unique(rows.y[sample], return_counts=True)
-    perplexity = np.prod((len(sample) / counts) ** (counts / len(sample)))
+    entropy = (counts @ np.log(len(sample) / counts) + (len(classes) - 1) / 2) / len(sample)  # By Miller and Madow.
     # The rows of a group predict each other better than they predict new rows.
-    if perplexity < _MIN_CLASS_SHARE * max(scores_per_row, 2) or rows.repeats > 1:
+    if np.exp(entropy) < _MIN_CLASS_SHARE * max(scores_per_row, 2) or rows.repeats > 1:
         return False
     features = to_dense(rows.x[sample], "strength=auto")
     features = features - features.mean(axis=0)
@@ -56,12 +55,10 @@ def are_neighbours_unlike(task: Task, centre: Vec, proposals: Mat) -> bool:
     labels = rows.y[sample, None] == columns if scores_per_row > 1 else rows.y[sample, None]
     labels = labels - labels.mean(axis=0)
     own_correlation = _correlate(_predict_left_out(features, labels), labels)
-    correlation = max(
-        _correlate(features @ model.reshape(-1, scores_per_row)[:, columns], labels)
-        for model in (centre, compute_median(proposals))
-    )
+    models = np.reshape([proposals.mean(axis=0), compute_median(proposals)], (2, -1, scores_per_row))
+    correlation = np.fmax(*(_correlate(features @ model[:, columns], labels) for model in models))
     margin = _STANDARD_ERRORS / sqrt(len(sample) * max(len(columns) - 1, 1))
-    return correlation < min(_LIKE_SHARE * own_correlation, own_correlation - margin) and own_correlation > margin
+    return own_correlation > margin and bool(correlation < min(_LIKE_SHARE * own_correlation, own_correlation - margin))
 
 
 def _predict_left_out(features: Mat, labels: Mat) -> Mat:
@@ -73,8 +70,11 @@ def _predict_left_out(features: Mat, labels: Mat) -> Mat:
 
 
 def _correlate(scores: Mat, labels: Mat) -> float:
-    """Return the correlation of ``scores`` (m, c) with centred ``labels``, whatever is added to a row or a column."""
+    """Return the correlation of ``scores`` (m, c) with centred ``labels``, whatever is added to a row or a column.
+
+    Each class counts by the spread of its scores, so one that the neighbours have hardly seen does them no harm.
+    """
     scores = scores - scores.mean(axis=0)
     if scores.shape[1] > 1:
         scores = scores - scores.mean(axis=1, keepdims=True)
-    return float((scores * labels).sum() / (np.linalg.norm(scores) * np.linalg.norm(labels) + _TINY))
+    return float((scores * labels).sum() / (np.linalg.norm(scores, axis=0) @ np.linalg.norm(labels, axis=0) + _TINY))

@@ -34,7 +34,7 @@ def list_unlike_ranks(result):
 
 
 def judge(task, model):
-    return are_neighbours_unlike(task, model, model[None])
+    return are_neighbours_unlike(task, model[None])
 
 
 def test_left_out_scores_are_those_of_ridges_that_are_fitted_without_each_row():
@@ -77,17 +77,27 @@ def test_a_site_with_rare_classes_goes_on_borrowing():
     assert not judge(draw_task(0, counts=(20, 20, 1, 1, 1, 1)), other_model)
 
 
-@pytest.mark.parametrize(("rows", "is_unlike"), [(8, False), (60, True)])
+@pytest.mark.parametrize(("rows", "is_unlike"), [(6, False), (60, True)])
 def test_a_few_rows_cannot_show_that_a_model_is_unlike(rows, is_unlike):
     labels = np.arange(rows) % 2
     features = 3 * labels[:, None] + np.random.default_rng(0).normal(size=(rows, 2))
     assert judge(build_task(Logistic(), features, labels, 2), np.array([-1.0, -1.0, 0.0])) == is_unlike
 
 
-@pytest.mark.parametrize(("unlike_share", "is_unlike"), [(0.44, False), (0.6, True)])
+@pytest.mark.parametrize(("unlike_share", "is_unlike"), [(0.33, False), (0.6, True)])
 def test_a_large_site_accepts_a_centre_that_is_only_somewhat_worse(unlike_share, is_unlike):
     like, unlike = fit_baseline_models([draw_task(1, shift, counts=(30,) * CLASSES) for shift in (0, 1)])
     assert judge(draw_task(0, counts=(30,) * CLASSES), like + unlike_share * (unlike - like)) == is_unlike
+
+
+def test_classes_that_the_neighbours_have_not_seen_do_not_count_against_them():
+    (model,) = fit_baseline_models([draw_task(1, counts=(30, 30, 30, 0, 0, 0))])
+    assert not judge(draw_task(0, counts=(30,) * CLASSES), model)
+
+
+def test_a_huge_false_proposal_does_not_make_related_neighbours_unlike():
+    models = np.array(fit_baseline_models([draw_task(seed) for seed in (1, 2, 3)]))
+    assert not are_neighbours_unlike(draw_task(0), np.vstack((models, -1e6 * models[0])))
 
 
 def test_rows_in_groups_are_not_judged(monkeypatch):
