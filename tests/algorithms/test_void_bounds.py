@@ -72,7 +72,7 @@ def test_the_warning_has_the_numbers_of_the_bound():
     def warnings(cap):
         return void(dmtl.simulate(GRAPH, TASKS, f"pdmm:cap={cap}", byzantine={0: "nan"}, rounds=1).warnings)
 
-    rank, reach, size = re.search(r"rank (\d) by more than its own size \((.+) against (.+)\)", warnings(5)[0]).groups()
+    rank, size, reach = re.search(r"rank (\d): its weights have the norm (\S+), .* by (\S+);", warnings(5)[0]).groups()
     largest_cap = 5 * float(size) / float(reach)
     least = np.linalg.eigvalsh(TASKS[int(rank)].curvature(ALONE[0]))[0]
     assert float(reach) == pytest.approx(3 * 5 / least, rel=0.01)

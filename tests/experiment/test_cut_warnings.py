@@ -23,10 +23,10 @@ def make_plan(ranks=12, **settings):
     )
 
 
-def test_the_warning_names_the_ranks_that_are_cut_off_and_a_graph_of_the_same_degree_that_holds():
+def test_the_warning_names_the_ranks_that_are_cut_off_and_a_graph_with_six_neighbours_that_holds():
     faults = {"byzantine": [4, 5], "attack": "alie"}
     (warning,) = warn_of_cuts(make_plan(10, topology=nx.barbell_graph(5, 0), **faults))
-    assert "honest ranks 6, 7, 8, 9. Try the topology random-regular:d=4." in warning
+    assert "honest ranks 6, 7, 8, 9. Try the topology random-regular:d=6." in warning
     recommended = re.search(r"topology (\S+)\.$", warning)[1]
     graph = make_plan(10, topology=recommended, **faults).topology.graph
     assert nx.is_connected(graph.subgraph(set(graph) - {4, 5}))

@@ -68,11 +68,11 @@ def _format_ranks(ranks: Sequence[int]) -> str:
 def _recommend_graph(plan: Plan, removed_ranks: Collection[int]) -> str:
     """Return a sentence that recommends a graph which stays connected without ``removed_ranks`` or any two ranks.
 
-    The graph is random regular, with the present mean degree or the next suitable one, or else complete.
+    The graph is random regular, with the present mean degree but at least six neighbours, or else complete.
     """
     size = plan.topology.size
     mean_degree = round(float(plan.topology.mixing.links.degree.mean()))
-    for degree in range(max(mean_degree, 3), size - 1):  # Two ranks can disconnect any graph of a lower degree.
+    for degree in range(max(mean_degree, 6), size - 1):  # A median of six neighbours withstands two attackers.
         expected_isolated = size * (len(removed_ranks) / size) ** degree  # These have no honest neighbour.
         if size * degree % 2 or expected_isolated > (0.01 if size > _MAX_TESTED_RANKS else 2.0):
             continue

@@ -216,8 +216,8 @@ def _describe_vacuous_ball(ball: Ball) -> str:
     if ball.relative_radius == inf:
         return f"nothing is known to resist a force on the model of rank {ball.rank}"
     return (
-        f"attackers could move the model of rank {ball.rank} by more than its own size "
-        f"({ball.radius:.3g} against {ball.norm:.3g})"
+        f"attackers could replace the model of rank {ball.rank}: its weights have the norm {ball.norm:.3g}, and the "
+        f"defence lets them move by {ball.radius:.3g}"
     )
 
 
@@ -276,7 +276,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     resistance = _gather_resistance(plan)
     for rank in attacker_counts:
         if not any(resistance[rank]):
-            return Guarantee(weakness=f"the rows of rank {rank} may not resist a slow drift of its model")
+            return Guarantee(weakness=f"small false changes to the model of rank {rank} can add up over the rounds")
 
     if screen._follows_steps:
         width = "neighbours move a rank about as far as its own steps do, plus an allowance that shrinks"
