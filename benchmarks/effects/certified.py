@@ -251,8 +251,8 @@ def main() -> None:
         return
     lies = [*dict.fromkeys([*given.lies, "shift 1,000"])]
     head = ["sites", "loss", "effect", "plain holds, %", "certified holds or is withheld, %", "under the lie"]
-    head += ["other effects hold, %", "width, no lie", "widest lie", "gross lie", "below 100 under the gross lie, %"]
-    head += ["withheld, %"]
+    head += ["other effects hold, %", "width, no lie", "widest lie", "gross lie"]
+    head += ["draws with a width below 100 under the gross lie, %", "withheld, %"]
     lines = [measure(sites, loss, given.draws, lies, given.seed) for loss in given.losses for sites in given.sites]
     print(table(head, [line for pair in lines for line in pair]))
 
