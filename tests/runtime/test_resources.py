@@ -94,7 +94,20 @@ def test_a_study_has_no_more_workers_than_fit_into_memory(groups, monkeypatch):
     ("variables", "workers"),
     [
         ({"CPUS_ON_NODE": "4"}, 4),
-        ({"CPUS_ON_NODE": "12", "CPUS_PER_TASK": "3", "STEP_TASKS_PER_NODE": "4(x2)"}, 3),
+        (
+            {
+                "CPUS_ON_NODE": "12",
+                "CPUS_PER_TASK": "3",
+                "STEP_TASKS_PER_NODE": "4(x2)",
+                "PROCID": "0",
+                "STEP_NUM_TASKS": "8",
+            },
+            3,
+        ),
+        (
+            {"CPUS_ON_NODE": "12", "CPUS_PER_TASK": "3", "STEP_TASKS_PER_NODE": "4(x2)"},
+            12,
+        ),  # No launcher has started it.
         ({"CPUS_PER_TASK": "3", "NTASKS_PER_NODE": "2"}, 6),
         ({"CPUS_ON_NODE": "1000"}, 256),
         ({"CPUS_ON_NODE": "many"}, 256),
