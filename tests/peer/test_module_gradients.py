@@ -406,6 +406,17 @@ def test_a_dropped_module_is_freed_and_its_sum_with_the_next_exchange():
     assert spawn_and_record(train, ranks=2)[0] == [(1, 1)] * 2
 
 
+def test_a_rank_that_resumes_behind_the_others_begins_a_later_module_in_their_round():
+    def train():
+        with dmtl.join() as peer:
+            peer.load_state_dict({"averages": 3 * peer.rank})
+            for _ in range(2):
+                take_step(peer, make_own_layers(0), 0)
+            return [channel.view.round for channel in peer._scheduler.channels.values()]
+
+    assert spawn_and_record(train, ranks=2)[0] == [[1], [1]]
+
+
 def test_a_sparse_gradient_is_refused():
     embedding = torch.nn.Embedding(5, 2, sparse=True)
     embedding(torch.tensor([1])).sum().backward()

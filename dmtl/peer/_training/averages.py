@@ -6,12 +6,12 @@ averaged. A *judge* is the user's function that returns the model's loss on held
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Mapping
 from itertools import chain, compress, count
 from math import inf
 from typing import Any
 from weakref import WeakValueDictionary, finalize
+from zlib import crc32
 
 import numpy as np
 
@@ -209,7 +209,7 @@ class ModelAverager:
             for entry, tensor in zip(weights.signature, weights.tensors, strict=True):
                 if id(tensor) not in self._first_hashes:
                     is_common = id(tensor) in averaged_ids or repr(entry) in group.trained_entries
-                    self._set_first_hash(tensor, 0 if is_common else zlib.crc32(FlatTensors({"": tensor}).to_vector()))
+                    self._set_first_hash(tensor, 0 if is_common else crc32(FlatTensors({"": tensor}).to_vector().data))
             if self.has_common_start:
                 group.fingerprints = (hash_key(*(self._first_hashes[id(tensor)] for tensor in weights.tensors)),)
         group.read_gradients(weights)
