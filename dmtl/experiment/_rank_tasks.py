@@ -14,7 +14,6 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.common.slopes import resolve_method_strengths
-from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Vec
@@ -23,7 +22,7 @@ from dmtl.experiment.checks import check_task
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.nodes import Constants, compute_lipschitz_constant
-from dmtl.experiment.specs import describe_as_spec
+from dmtl.experiment.specs import describe_as_spec, find_builtin_method
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.termination import count_steps_to_converge
 from dmtl.formats.table import FIRST_FORMAT_WITH_COLUMN_STEPS
@@ -103,6 +102,10 @@ class RankTasks:
     def _has_column_steps(self, method: Method) -> bool:
         """Return whether the method may take a different step in each column; see ``_column_diffusion``."""
         config = self.config
+        if find_builtin_method(method) != "diffusion":
+            return False
+        from dmtl.algorithms.one_model.diffusion import Diffusion  # Other methods need not load it.
+
         is_default = type(method) is Diffusion and method.step_size is None and not (config.stream or config.private)
         is_linear = (config.task or {}).get("name") in LINEAR_LOSSES
         return is_default and is_linear and get_true_format(config) >= FIRST_FORMAT_WITH_COLUMN_STEPS

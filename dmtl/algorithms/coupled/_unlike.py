@@ -56,7 +56,7 @@ def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     labels = labels - labels.mean(axis=0)
     own_correlation = _correlate(_predict_left_out(features, labels), labels)
     models = np.reshape([proposals.mean(axis=0), compute_median(proposals)], (2, -1, scores_per_row))
-    correlation = np.fmax(*(_correlate(features @ model[:, columns], labels) for model in models))
+    correlation = np.fmax.reduce([_correlate(features @ model[:, columns], labels) for model in models])
     margin = _STANDARD_ERRORS / sqrt(len(sample) * max(len(columns) - 1, 1))
     return own_correlation > margin and bool(correlation < min(_LIKE_SHARE * own_correlation, own_correlation - margin))
 
