@@ -23,7 +23,7 @@ FOLDERS = (
 APART = {"screens", "attacks", "algorithms", "tasks"}
 """kinds of components that know nothing of each other"""
 IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "torch"}
-NOT_OURS = ("reader._dtype", "os._exit", "._make", "layer._buffers", "layer._parameters")
+NOT_OURS = ("reader._dtype", "os._exit", "._make", "layer._buffers", "layer._parameters", "logger._version")
 """attributes of libraries that have the name of a private one of dmtl"""
 PLAIN_RUN = (
     *("cli.main", "cli._commands.runs", "cli.start", "cli._closing", "results.ending", "results.baseline"),

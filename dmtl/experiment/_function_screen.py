@@ -89,8 +89,8 @@ def call_function(adapter: Any, memory: Any, rows: Mat, /, **arguments: Any) -> 
     unused_state = rng.bit_generator.state
     try:
         result = function(rows.copy(), **arguments)
-    except Exception:  # Libraries refuse a generator with errors of any type.
-        with suppress(Exception):
+    except (AttributeError, TypeError, ValueError):
+        with suppress(AttributeError, TypeError, ValueError):
             result = unchanged_function(rows.copy(), **arguments | {"rng": None})
             type(adapter)._takes_rng = False
             if memory:
