@@ -121,7 +121,7 @@ def test_every_page_is_listed_and_every_link_leads_to_a_file():
 
 @pytest.mark.parametrize("attack", ["Amplify", "Reverse"])
 def test_the_documented_attacks_act_and_lose_weight(attack, tmp_path):
-    arguments = [*command(f"attacks.py:{attack}"), "--rounds", "20", "--out", str(tmp_path), "--quiet"]
+    arguments = [*command(f"attacks.py:{attack}"), "--rounds=20", "--seed=1", "--out", str(tmp_path), "--quiet"]
     assert not cli.main(arguments, standalone_mode=False)
     summary = summarise_run(read_run(tmp_path))
     assert summary.trust_byzantine < summary.trust_honest
