@@ -46,6 +46,7 @@ PAGES = {
         "sampled-tasks": "accuracy/sampled_tasks.py",
         "attacked-auto": "speed/attacked_auto.py",
         "lean-ranks": "speed/lean_ranks.py --parts job",
+        "attacked-job": "speed/attacked_job.py",
         "distant-hosts": "speed/distant_hosts.py",
         "late-messages": "speed/late_messages.py",
         "costs": 'speed/costs.py --rounds 400 --graphs torus --blocks "joint sparsity" Laplacian',

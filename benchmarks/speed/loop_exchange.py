@@ -99,8 +99,11 @@ def main() -> None:
             for dtype in options.dtypes:
                 harness.line(comm, measure_dtype(comm, peer, dtype, options))
         return
-    with tempfile.TemporaryDirectory() as folder:
-        results = harness.job(RANKS, sys.executable, [__file__, *sys.argv[1:], f"--out={folder}/run"], timeout=600)
+    results = []
+    for dtype in options.dtypes:  # In one job, the second model would reuse the buffers of the first.
+        with tempfile.TemporaryDirectory() as folder:
+            arguments = [__file__, *sys.argv[1:], f"--dtypes={dtype}", f"--out={folder}/run"]
+            results += harness.job(RANKS, sys.executable, arguments, timeout=600)
     rows = [
         [
             result["dtype"],
