@@ -209,7 +209,7 @@ FIRST_FORMAT_WITH_CLUSTER_VOTES = 18
 FIRST_FORMAT_WITH_HONEST_TWIN = 19
 """Before this format, the Byzantine ranks of a run's twin were silent."""
 FIRST_FORMAT_WITH_COMMON_STEPS = 19
-"""Before this format, a study could give the plain average a shorter step than the screens beside it."""
+"""Only in this format, a study gives the plain average the step size of the screens beside it."""
 FIRST_FORMAT_WITH_CHOSEN_RHO = 19
 """Before this format, the default rho of a primal-dual method did not depend on the graph."""
 FIRST_FORMAT_WITH_EMBEDDINGS = 19
@@ -225,7 +225,7 @@ FIRST_FORMAT_WITH_OSCILLATION_END = 20
 FIRST_FORMAT_WITH_COLUMN_STEPS = 20
 """Before this format, a column that a few rows make steep shortened the default step in all columns."""
 FIRST_FORMAT_WITH_CLASS_ECHO = 20
-"""Before this format, a classifier with strength=auto took the echo of its own moves for evidence."""
+"""Before this format, a classifier with strength=auto did not check whether its neighbours are like it."""
 FIRST_FORMAT_WITH_TEXT_VECTORS = 20
 """Before this format, bracketed lists in a text file were categories, and one encoding applied to all files."""
 LAST_FORMAT_WITH_GATE = 15
