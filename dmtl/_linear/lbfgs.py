@@ -39,7 +39,8 @@ def minimise_from_zero(objective: Callable[[Vec], tuple[float, Vec]], size: int,
     integers, request, flags, counts, line_request = (np.zeros(length, np.int32) for length in (3 * size, 2, 4, 44, 2))
     work = np.zeros((2 * pairs + 5) * size + (11 * pairs + 8) * pairs), integers, request, flags, counts, np.zeros(29)
     tolerances = ftol / np.finfo(float).eps, gradient_tolerance
-    value, gradient, steps = 0.0, np.zeros(size), 0
+    gradient: Vec = np.zeros(size)
+    value, steps = 0.0, 0
     while steps < max_steps:
         iterate(pairs, x, *no_bounds, value, gradient, *tolerances, *work, max_line_steps, line_request)
         if request[0] == _NEEDS_GRADIENT:

@@ -183,16 +183,14 @@ class Twin:
 
     def catch_up(self) -> None:
         """Take the rounds that a twin which runs ahead lacks when the run resumes, unless a signal comes first."""
-        if not (self._is_running and self._runs_ahead):
-            return
-        last_round = self._count_allowed_rounds(self._first_round)
-        while get_round(self._states) < last_round and not has_method_terminated(self._nodes, self._states):
+        last_round = self._count_allowed_rounds(self._first_round) if self._runs_ahead else 0
+        while self._is_running and get_round(self._states) < last_round:
+            if has_method_terminated(self._nodes, self._states):
+                return
             if self._backend.signal:
                 self.leave()
             self._run_ahead(get_round(self._states) // _ROUNDS_AHEAD + 1)
-            if not self._is_running:
-                self.is_behind = True
-                return
+            self.is_behind = not self._is_running
 
     def _count_allowed_rounds(self, round: int) -> int:
         """Return the rounds that a twin which does not run in step gets if the attacked run ends at ``round``."""
