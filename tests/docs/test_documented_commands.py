@@ -30,7 +30,6 @@ TEXTS = {
     if path not in TUTORIALS
 }
 ELSEWHERE = {
-    "run --data exam --algorithm auto --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
     "--transport async": "tests/mpi/test_async_run.py",
     "-- python train.py": "a script of the user: tests/cli/test_batch.py",
     "dmtl doctor --ranks 2": "the launcher and the library: tests/mpi/test_doctor.py",
@@ -41,7 +40,7 @@ ELSEWHERE = {
     "dmtl fetch": "a download: tests/data/test_published.py",
     "--data school": "a file in the cache: tests/data/test_published.py",
     "dmtl report related": "the README's study: tests/docs/test_examples.py",
-    "run --data exam --algorithm auto --ranks 10": "65 tasks on ten processes: tests/mpi/test_groups.py",
+    "auto --topology random-regular:d=6 --ranks 10": "65 tasks on ten processes: tests/mpi/test_groups.py",
     "examples/": "tests/docs/test_examples.py",
 }
 """part of a command -> why it is not run here, or where it is"""
