@@ -262,7 +262,8 @@ class Peer:
     def agree(self, model: M) -> M:
         """Give all ranks the initial weights of one of them. All ranks call it before they train.
 
-        A loop that uses `optimizer` need not call it. Later it takes a layer that was just added or unfrozen.
+        A loop that uses `optimizer` need not call it. Call it again after adding or unfreezing a layer. With
+        ``private``, pass the whole model, to whose names that setting refers.
 
         Parameters
         ----------

@@ -131,21 +131,25 @@ def test_a_single_finished_site_is_noticed_far_from_it():
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("screen", ["average", "median"])
 @pytest.mark.parametrize("bad_value", [np.nan, -np.inf])
-def test_an_entry_that_is_not_finite_leaves_the_others_as_they_are(screen, bad_value):
+def test_an_entry_that_is_not_finite_leaves_the_others_as_they_are(bad_value):
     def evaluate(first_value):
         def average(peer):
             metrics = {"auc": 0.5 if peer.rank else first_value, "loss": VALUES[peer.rank]}
             return list(peer.average(metrics, ROWS[peer.rank], kind="metric").values())
 
-        results, texts = spawn_and_record(average, screen=screen)
+        results, texts = spawn_and_record(average)
         return np.array(results), texts
 
     (results, texts), (expected, _) = evaluate(bad_value), evaluate(0.5)
     np.testing.assert_array_equal(results[:, 1], expected[:, 1])
     np.testing.assert_allclose(results[:, 0], [bad_value, *[0.5] * 7])
     assert any("not finite" in text for text in texts)
+
+
+def test_behind_a_screen_an_infinite_loss_is_an_error_and_never_a_low_value():
+    with pytest.raises(dmtl.DivergedError):
+        spawn_and_record(lambda peer: peer.average(np.inf if peer.rank else 0.8, kind="metric"), screen="median")
 
 
 def test_a_number_with_a_private_name_comes_back_as_a_float():

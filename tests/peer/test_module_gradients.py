@@ -298,7 +298,7 @@ def test_a_later_layer_warns_once_if_it_differs_and_keeps_its_weights(change, re
                 take_step(peer, layers, step)
             layers[1] = late_layer.requires_grad_()
             if remedy == "agree":
-                peer.agree(late_layer)
+                peer.agree(layers)
             first_weights = flatten(late_layer)
             for _ in range(2):
                 peer.average(layers, kind="gradient")
@@ -433,3 +433,16 @@ def test_a_rank_that_forgets_the_kind_of_a_module_is_told():
 
     with pytest.raises(dmtl.ConfigError, match=r"State one kind|same layers on all ranks"):
         dmtl.spawn(train, ranks=2)
+
+
+def test_a_late_agreement_never_shares_a_private_layer():
+    def train():
+        with dmtl.join(private="0.2") as peer:
+            model = torch.nn.Sequential(make_own_layers(peer.rank))
+            peer.average(model, kind="gradient")
+            with pytest.raises(dmtl.ConfigError, match="private"):
+                peer.agree(model[0])
+            peer.agree(model)
+        return flatten(model[0][2]).tobytes()
+
+    assert len({*dmtl.spawn(train, ranks=3)}) == 3

@@ -33,7 +33,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._batched.same_bits import extract_node_operands, is_bitwise_equal
-from dmtl.core._component import Unstated
 
 __all__ = [
     "FUNCTIONS",
@@ -77,7 +76,7 @@ FUNCTIONS: dict[Any, Callable[..., Any]] = {}
 """The batched forms of numpy's functions, from ``functions.py``. Each takes the number of nodes first."""
 
 _PLAIN_LEAVES = frozenset((np.ndarray, float, int, bool))
-_PYTHON_NUMBERS = (bool, int, float, Unstated)
+_PYTHON_NUMBERS = (bool, int, float)
 _PYTHON_ZEROS = {"b": False, "i": 0, "f": 0.0}
 _DIVISIONS = (np.true_divide, np.floor_divide, np.remainder)
 _LOGICAL = (np.bitwise_and, np.bitwise_or, np.bitwise_xor)

@@ -51,18 +51,16 @@ class SharingRules(NamedTuple):
     """Whether it is an error if a pattern of ``private`` matches none of the arrays"""
 
 
-def match_names(
-    names: tuple[str, ...], patterns: tuple[str, ...], setting: str = "private", strict: bool = True
-) -> frozenset[str]:
-    """Return the names that match a pattern or lie below a match; if ``strict``, refuse a pattern without matches.
+def match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str = "private") -> frozenset[str]:
+    """Return the names that match a pattern or lie below a match; raise ConfigError for a pattern without matches.
 
     A pattern is matched from the root, with or without the names of wrappers; failing that, at any depth.
     """
-    return _match_names(names, patterns, setting, strict) if patterns else frozenset()
+    return _match_names(names, patterns, setting) if patterns else frozenset()
 
 
 @lru_cache(maxsize=16)
-def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str, strict: bool) -> frozenset[str]:
+def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str) -> frozenset[str]:
     bare_names = _strip_wrappers(names)
     matches = set[str]()
 
@@ -73,7 +71,7 @@ def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str
         return {name for name, form in forms if form.startswith(f"{pattern}.") or fnmatchcase(form, f"{pattern}.*")}
 
     for pattern in patterns:
-        if not (pattern_matches := find_below(pattern) or find_below(f"*.{pattern}")) and strict:
+        if not (pattern_matches := find_below(pattern) or find_below(f"*.{pattern}")):
             layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in bare_names))
             listed_layers = (
                 layers
@@ -109,9 +107,8 @@ def _index_module(module: Any, rules: SharingRules) -> _ModuleIndex:
     """Index a module's tensors. A tied tensor has the alphabetically first of its names, and is private if any is."""
     pairs = [*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False)]
     wrapped_names = tuple([name for name, _ in pairs])
-    private_names = match_names(wrapped_names, rules.private, strict=rules.strict)
-    buffer_patterns = () if isinstance(rules.buffers, int) else rules.buffers
-    extra_buffer_names = match_names(wrapped_names, buffer_patterns, "buffers", rules.strict)
+    private_names = match_names(wrapped_names, rules.private)
+    extra_buffer_names = match_names(wrapped_names, () if isinstance(rules.buffers, int) else rules.buffers, "buffers")
     ids = [id(tensor) for _, tensor in pairs]
     return _ModuleIndex(
         dict(sorted(zip(ids, _strip_wrappers(wrapped_names), strict=True), reverse=True)),

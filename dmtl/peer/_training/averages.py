@@ -116,8 +116,7 @@ class ModelAverager:
 
     def agree(self, model: Any, buffers: bool = True, may_change: bool = True) -> Any:
         """Give the model the initial weights on which the ranks agree; return it, or a new object if immutable."""
-        rules = self._rules._replace(strict=not self._scheduler.exchange_count)  # Later it may get a single layer.
-        tensors = flatten_model(model, rules, buffers)
+        tensors = flatten_model(model, self._rules, buffers)
         agreement = InitialWeights(tensors, TensorView(tensors.size, tensors.to_vector), may_change)
         self._scheduler.connect(agreement)
         if self._scheduler.connection and not self._scheduler.is_synchronous:

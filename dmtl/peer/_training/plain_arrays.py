@@ -44,7 +44,7 @@ _MAX_OVERFLOWS = 64
 """So many gradients in a row that are not finite end the job. GradScaler begins at 2**16, and halves that for each."""
 _OTHER_WEIGHTS = (
     "rank {} began to train a layer from other weights than a neighbour, and averaged gradients keep that difference. "
-    "Call peer.agree(layer) on all ranks when you add or unfreeze it, or seed it alike, or give join start='own'."
+    "Call peer.agree(model) on all ranks when you add or unfreeze it, or seed it alike, or give join start='own'."
 )
 
 
@@ -95,23 +95,17 @@ class Metrics(AveragedArrays):
         assert self.scheduler.connection is not None
         plan = self.scheduler.connection.plan
         channel = self.scheduler.get_channel(self, half_precision=self.model.half_precision)
-        values = np.empty((1, self.model.size), self.dtype)
-        access.read(values, 0)
         is_imperfect = channel.node.channel or plan.byzantine or plan.topology.directed
         if is_imperfect or not (edges and channel.node.screen.linear):
             channel.checks_metrics = False
             reason = "behind a screen, under attack, or on imperfect or one-way links"
             channel.warnings.warn_on_first_rank(_NOT_THE_MEAN.format(reason))
-            if not (is_finite := np.isfinite(values[0])).all():
-                channel.warnings.warn_once(f"rank {channel.view.rank} sends 0 for a metric that is not finite.")
-            means = np.where(is_finite, values[0], 0)
-            super()._average_chunks(make_vector_access([means], [means]), edges)
-            access.write([np.where(is_finite, means, values[0])], 0)
-            return channel
+            return super()._average_chunks(access, edges)
         edges.resolve()
         terms = np.zeros(self.model.size + 2)  # The weighted values, 1 if the rank contributes, and its weight.
         if is_requested := edges.own_header.key == self.key:
-            terms = np.append(values.astype(float) * (self.weight or 1.0), [1.0, self.weight or 1.0])
+            access.read(terms[None, :-2], 0)
+            terms = np.append(terms[:-2] * (self.weight or 1.0), [1.0, self.weight or 1.0])
         first_rows = channel.swap_vector(terms, edges)
         averaging = Averaging(terms)
         for _ in plan.info.roots:
@@ -177,7 +171,9 @@ class SummedGradients(AveragedArrays):
     def check_overflows(self, limit: float) -> None:
         """Raise DivergedError if at least ``limit`` of the latest gradients in a row were not finite."""
         if self._overflow_count >= limit:
-            self._raise(f"last {self._overflow_count} gradients")
+            self._raise(
+                f"last {self._overflow_count} gradients", " If bad batches cause that, leave them out of the data."
+            )
 
     def check_weights(self, weights: Sequence[Any]) -> None:
         """Raise DivergedError for a trainable weight that is NaN, or that is infinite like the last gradient."""
@@ -185,9 +181,10 @@ class SummedGradients(AveragedArrays):
         if any((weight.isnan() if self.is_finite else ~weight.isfinite()).any() for weight in trainable):
             self._raise("weights")
 
-    def _raise(self, subject: str) -> None:
+    def _raise(self, subject: str, advice: str = "") -> None:
         self.has_raised = True
-        raise DivergedError(f"the {subject} of rank {self.scheduler.backend.rank} are not finite. {STEP_SIZE_ADVICE}")
+        rank = self.scheduler.backend.rank
+        raise DivergedError(f"the {subject} of rank {rank} are not finite. {STEP_SIZE_ADVICE}{advice}")
 
     def serve(self, edges: ActiveEdges | None, warning: str = _MISSED_STEPS) -> TensorChannel:
         """Average the sum without a new gradient. The loop gets this change with its next result."""
