@@ -271,6 +271,7 @@ def train(name, loggers, saves):
         batches = torch.utils.data.DataLoader(torch.ones(2, 1))
         if not saves:
             trainer.validate(Line(), batches, verbose=False)
+            assert os.path.exists(os.path.join("logs/first/a", "rank-0001" * peer.rank, "metrics.csv"))
         trainer.fit(Line(), batches, batches, ckpt_path="last" if saves else None)
 
 os.chdir(sys.argv[1])
@@ -292,7 +293,6 @@ def test_under_slurm_each_log_has_one_writer_and_a_numbered_restart_warns(mpirun
             rows = [*csv.DictReader((tmp_path / "logs" / name / folder / "metrics.csv").read_text().splitlines())]
             assert [float(row["site"]) for row in rows if row["site"]] == [rank] * 4
             assert {float(row["validated_site"]) for row in rows if row["validated_site"]} == {rank}
-    assert done.stderr.count("silences the loggers of rank 1") == 1
     assert done.stderr.count("this training starts afresh") == 2
 
 

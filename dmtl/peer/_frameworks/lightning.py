@@ -7,6 +7,7 @@ import os
 import sys
 import traceback
 from collections.abc import Mapping
+from copy import copy
 from typing import Any
 
 from dmtl.core.errors import ConfigError
@@ -36,15 +37,19 @@ class LightningEvents(SiteCallback):
     _saved: Mapping[str, Any] | None = None
     _resumed_step = 0
 
+    _silenced: tuple[int, list[Any]] | None = None
+    """The rank that Lightning has read from Slurm, and the loggers, while an evaluation logs into subfolders."""
+
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
         """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
         # Lightning has read this rank from SLURM_PROCID, and silences the loggers of all ranks but 0.
         rank_zero_only = sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only
-        if stage != "fit":  # Perhaps not all ranks evaluate, so they cannot compare their folders.
-            if rank_zero_only.rank and trainer.loggers:
-                issue_warnings([f"Lightning silences the loggers of rank {self._peer.rank} until fit is called."])
-            return
+        if stage != "fit" and rank_zero_only.rank:  # Perhaps not all ranks evaluate, so they cannot compare folders.
+            self._silenced = rank_zero_only.rank, trainer.loggers
+            trainer.loggers = [self._move_to_subfolder(copy(logger)) for logger in trainer.loggers]
         rank_zero_only.rank = trainer.global_rank
+        if stage != "fit":
+            return
         self._check_unused()
         refuse_ddp(self._peer.size)
         # The default logger takes the next free version number, and several ranks may take the same one.
@@ -68,14 +73,24 @@ class LightningEvents(SiteCallback):
         paths = [logger.log_dir and os.path.realpath(logger.log_dir) for logger in trainer.loggers]
         lower_paths = allgather_values(self._peer, paths)[: self._peer.rank]
         for logger, path in zip(trainer.loggers, paths, strict=True):
-            if not (path and any(isinstance(others, list) and path in others for others in lower_paths)):
-                continue
-            if any(base.__name__ in _FILE_LOGGERS for base in type(logger).__mro__):
-                version = logger.version if isinstance(logger.version, str) else f"version_{logger.version}"
-                logger._version = os.path.join(version, f"rank-{self._peer.rank:04d}")
-                logger._experiment = None
-            else:
-                issue_warnings([f"several ranks log into {path}. Give each rank's logger its own folder."])
+            if path and any(isinstance(others, list) and path in others for others in lower_paths):
+                self._move_to_subfolder(logger)
+
+    def teardown(self, trainer: Any, module: Any, stage: str) -> None:
+        """Give the Trainer its own loggers again after an evaluation that came before ``fit``."""
+        if self._silenced:
+            sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only.rank, trainer.loggers = self._silenced
+            self._silenced = None
+
+    def _move_to_subfolder(self, logger: Any) -> Any:
+        """Let a logger of files write into a subfolder for this rank, and return it."""
+        if any(base.__name__ in _FILE_LOGGERS for base in type(logger).__mro__):
+            version = logger.version if isinstance(logger.version, str) else f"version_{logger.version}"
+            logger._version = os.path.join(version, f"rank-{self._peer.rank:04d}")
+            logger._experiment = None
+        elif logger.log_dir:
+            issue_warnings([f"several ranks may log into {logger.log_dir}. Give each rank's logger its own folder."])
+        return logger
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         """Attach the optimisers, and load the state of the network if the Trainer resumes."""
