@@ -95,5 +95,9 @@ class Mix(ABC):
         """Return a mask (k_in,) of the valid messages whose first vector the screen has not dropped in this step."""
         return is_valid
 
+    def _may_drop(self) -> bool:
+        """Return whether the screen can ignore whole messages."""
+        return False
+
     def _set_view(self, view: View) -> None:  # noqa: B027
         """Replace the screen's view by that of a method that has paused, and so counts fewer rounds than its node."""

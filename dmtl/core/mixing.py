@@ -192,6 +192,9 @@ class Mixer(Mix):
         # A screen that reports no trust gives NaN, which drops nobody.
         return is_valid & (self.trusted != 0) if self.rule.selects_neighbours else is_valid
 
+    def _may_drop(self) -> bool:
+        return self.rule.selects_neighbours
+
     def _set_view(self, view: View) -> None:
         self.view = view
 
@@ -294,3 +297,6 @@ class Damped(Mix):
 
     def _find_used(self, is_valid: Mask) -> Mask:
         return self.mixer._find_used(is_valid)
+
+    def _may_drop(self) -> bool:
+        return self.mixer._may_drop()

@@ -127,9 +127,9 @@ class AdaptiveGossip(Algorithm[State]):
         apply_edge_weights(mix, inbox, view)
         centre = mix(0)
         is_used = mix._find_used(inbox.valid)
-        if not cast(Likelihood, task).has_noise:
-            is_unlike = each(_check_likeness, state, inbox.messages, inbox.valid, is_used, task)
-            state = state._replace(is_unlike=is_unlike)
+        # A screen that drops neighbours may still find the rank's cluster, or its honest neighbours.
+        if not (cast(Likelihood, task).has_noise or mix._may_drop()):
+            state = state._replace(is_unlike=each(_check_likeness, state, inbox.messages, inbox.valid, task))
         return call_by_branch(self.update, state, centre, inbox.messages, inbox.valid, task, is_used)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
@@ -233,14 +233,9 @@ class AdaptiveGossip(Algorithm[State]):
 
 
 @np.errstate(all="ignore")  # False proposals may overflow.
-def _check_likeness(state: State, messages: Block, is_valid: Mask, is_used: Mask, task: Task) -> bool:
-    """Return the new ``is_unlike`` of a classifier, which its first update decides.
-
-    A screen that drops neighbours may be finding the rank's cluster, so the check then no longer holds.
-    """
-    if (is_valid != is_used).any():
-        return False
-    if state.updates or not is_valid.any():
+def _check_likeness(state: State, messages: Block, is_valid: Mask, task: Task) -> bool:
+    """Return the new ``is_unlike`` of a classifier. The first update decides, if the ranks propose local models."""
+    if state.updates or not is_valid.any() or not np.array_equal(state.proposal, state.x):
         return state.is_unlike
     return are_neighbours_unlike(task, messages[is_valid, 0])
 

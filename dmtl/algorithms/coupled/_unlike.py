@@ -26,6 +26,8 @@ __all__ = ["are_neighbours_unlike"]
 
 _LIKE_SHARE = 0.75
 """Neighbours are like the task if they reach this share of the correlation that its own rows reach."""
+_ENOUGH_PROPOSALS = 6
+"""The mean of fewer proposals is noisier, and needs a share that is smaller in proportion."""
 _STANDARD_ERRORS = 2.5
 """They also are if they fall short by fewer standard errors of a correlation than this."""
 _MIN_CLASS_SHARE = 0.8
@@ -43,12 +45,14 @@ def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     rows = cast(Observations, cast(Likelihood, task)._get_observations(keeps_sparse=True))
     sample = np.flatnonzero(rows.weights)[:: ceil(len(rows.y) / _MAX_ROWS) or 1]
     scores_per_row = task.dim // rows.x.shape[1]
+    features = to_dense(rows.x[sample], "strength=auto")
+    features, first_copies = np.unique(features, axis=0, return_index=True)  # A copy would predict a left-out row.
+    sample = sample[first_copies]
     classes, counts = np.unique(rows.y[sample], return_counts=True)
     entropy = (counts @ np.log(len(sample) / counts) + (len(classes) - 1) / 2) / len(sample)  # By Miller and Madow.
     # The rows of a group predict each other better than they predict new rows.
     if np.exp(entropy) < _MIN_CLASS_SHARE * max(scores_per_row, 2) or rows.repeats > 1:
         return False
-    features = to_dense(rows.x[sample], "strength=auto")
     features = features - features.mean(axis=0)
     features /= np.linalg.norm(features, axis=1, keepdims=True) + _TINY  # Otherwise rare columns would decide.
     columns = classes.astype(np.int64) if scores_per_row > 1 else np.zeros(1, np.int64)
@@ -58,7 +62,8 @@ def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     models = np.reshape([proposals.mean(axis=0), compute_median(proposals)], (2, -1, scores_per_row))
     correlation = np.fmax.reduce([_correlate(features @ model[:, columns], labels) for model in models])
     margin = _STANDARD_ERRORS / sqrt(len(sample) * max(len(columns) - 1, 1))
-    return own_correlation > margin and bool(correlation < min(_LIKE_SHARE * own_correlation, own_correlation - margin))
+    share = _LIKE_SHARE * min(len(proposals) / _ENOUGH_PROPOSALS, 1)
+    return own_correlation > margin and bool(correlation < min(share * own_correlation, own_correlation - margin))
 
 
 def _predict_left_out(features: Mat, labels: Mat) -> Mat:

@@ -403,6 +403,6 @@ CORRECTIONS = (
     Correction(
         FIRST_FORMAT_WITH_CLASS_ECHO,
         lambda plan: has_auto_strength(plan.method) and _has_loss(plan, "logistic", "softmax"),
-        "A classifier could borrow from unlike neighbours. It now checks them in its first round.",
+        "A classifier could borrow from unlike neighbours. Only round 1 checks them, so repeat a run that is past it.",
     ),
 )

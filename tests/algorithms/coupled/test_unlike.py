@@ -33,8 +33,8 @@ def list_unlike_ranks(result):
     return [rank for rank, state in enumerate(result.states) if state.model.is_unlike]
 
 
-def judge(task, model):
-    return are_neighbours_unlike(task, model[None])
+def judge(task, model, neighbours=6):
+    return are_neighbours_unlike(task, np.tile(model, (neighbours, 1)))
 
 
 def test_left_out_scores_are_those_of_ridges_that_are_fitted_without_each_row():
@@ -64,7 +64,7 @@ def test_one_unlike_site_changes_no_bit_of_the_others(monkeypatch):
 
 def test_a_screen_that_drops_neighbours_may_still_find_a_cluster():
     tasks = [draw_task(rank, shift=rank) for rank in range(6)]
-    assert not list_unlike_ranks(run(tasks, screen="krum:f=1"))
+    assert not list_unlike_ranks(run(tasks, screen="step-clipping"))
 
 
 def test_a_compressor_does_not_make_related_sites_unlike():
@@ -96,8 +96,31 @@ def test_classes_that_the_neighbours_have_not_seen_do_not_count_against_them():
 
 
 def test_a_huge_false_proposal_does_not_make_related_neighbours_unlike():
-    models = np.array(fit_baseline_models([draw_task(seed) for seed in (1, 2, 3)]))
+    models = np.array(fit_baseline_models([draw_task(seed) for seed in range(1, 6)]))
     assert not are_neighbours_unlike(draw_task(0), np.vstack((models, -1e6 * models[0])))
+
+
+def test_copies_of_rows_do_not_make_a_site_seem_to_know_more():
+    labels = np.arange(20) % 2
+    features = np.random.default_rng(0).normal(size=(20, 100))
+    task = build_task(Logistic(), np.tile(features, (3, 1)), np.tile(labels, 3), 2)
+    assert not judge(task, np.zeros(101))
+
+
+def test_two_neighbours_may_predict_worse_than_six():
+    like, unlike = fit_baseline_models([draw_task(1, shift, counts=(30,) * CLASSES) for shift in (0, 1)])
+    task = draw_task(0, counts=(30,) * CLASSES)
+    assert [judge(task, like + unlike, count) for count in (2, 6)] == [False, True]
+    assert judge(task, unlike, 2)
+
+
+def test_a_trained_model_from_which_all_start_is_not_judged():
+    method = _adaptive.AdaptiveGossip()
+    task = draw_task(0)
+    (start,) = fit_baseline_models([draw_task(1, shift=1)])
+    messages = np.tile(start, (6, 2, 1))
+    states = (method.init(x0, task, None) for x0 in (0 * start, start))
+    assert [_adaptive._check_likeness(state, messages, np.ones(6, bool), task) for state in states] == [True, False]
 
 
 def test_rows_in_groups_are_not_judged(monkeypatch):
