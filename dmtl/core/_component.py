@@ -14,11 +14,11 @@ import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, fields
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, SupportsIndex
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["Component", "Unstated", "default"]
+__all__ = ["Component", "default", "has_declared_value", "reduce_with_default"]
 
 if TYPE_CHECKING:
     default = property
@@ -40,17 +40,22 @@ else:
             return self.get(instance)
 
 
-class Unstated(float):
-    """The default of a setting that the planner may replace. Its type tells it from the same number stated by the user.
+def has_declared_value(component: Any, setting: str) -> bool:
+    """Return whether a setting holds the very object that is its default, and not an equal number of the user."""
+    return getattr(component, setting) is component.__dataclass_fields__[setting].default
 
-    The type survives pickling, copying and ``dataclasses.replace``.
-    """
 
-    __slots__ = ()
+def reduce_with_default(component: Any, setting: str, protocol: SupportsIndex) -> Any:
+    """Return the result of ``__reduce_ex__`` with which a pickle keeps the answer of ``has_declared_value``."""
+    reduction = object.__reduce_ex__(component, max(int(protocol), 2))
+    return (_restore_default, (setting, *reduction[:3])) if has_declared_value(component, setting) else reduction
 
-    def __array_ufunc__(self, ufunc: Any, method: str, *operands: Any, **options: Any) -> Any:
-        """Compute as a plain float. Otherwise numpy would promote single precision to double."""
-        return getattr(ufunc, method)(*(float(self) if operand is self else operand for operand in operands), **options)
+
+def _restore_default(setting: str, create: Callable[..., Any], arguments: tuple[Any, ...], state: Any) -> Any:
+    component = create(*arguments)
+    component.__setstate__(state)
+    object.__setattr__(component, setting, component.__dataclass_fields__[setting].default)
+    return component
 
 
 class Component:

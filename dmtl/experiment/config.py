@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import astuple, replace
+from enum import Enum
 from functools import cache
 from typing import Any, Literal, TypeVar
 
@@ -83,14 +84,16 @@ def _make_component_field(key: str) -> Any:
     return msgspec.field(default_factory=lambda: {"name": DEFAULTS[key]})
 
 
-class _Unstated:
+class _Unstated(Enum):
     """The default of ``truthful_scales``, which ``Config`` replaces at once by a truth value."""
+
+    SCALES = False
 
     def __repr__(self) -> str:
         return "False"  # This is the value of a ``Config()``, which has no attackers.
 
 
-_UNSTATED: Any = _Unstated()
+_UNSTATED: Any = _Unstated.SCALES
 
 
 class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):

@@ -21,7 +21,6 @@ import numpy as np
 
 from dmtl._inputs.files import NESTING
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
-from dmtl.core._component import Unstated
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.types import Attack, Method, PreScreen, Screen
 from dmtl.experiment.registry import BUILTIN, find_component, get_component_name, list_component_names, look_up_alias
@@ -268,8 +267,6 @@ def _to_python(value: Any) -> Any:
     """Return a setting's value with Python's numbers in place of numpy's, which cannot be stored."""
     if type(value) in (list, tuple):
         return type(value)(item.item() if isinstance(item, np.generic) else item for item in value)
-    if isinstance(value, Unstated):
-        return float(value)
     return value.item() if isinstance(value, np.generic) else value
 
 

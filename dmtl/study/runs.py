@@ -59,7 +59,7 @@ _PROGRESS_SECONDS = 15.0
 
 def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
-    from dmtl.core._component import Unstated
+    from dmtl.core._component import has_declared_value
     from dmtl.experiment._planner.evaluations import shorten_interval
     from dmtl.experiment.config import get_true_format, hash_config, is_stated, parse_config, select_result_settings
     from dmtl.experiment.specs import GivenClass
@@ -85,7 +85,9 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     if config.planning.has_screened_step:
         text += " step of a screen"
     method = getattr(config.algorithm, "component", None)
-    has_unstated = any(isinstance(getattr(method, name, None), Unstated) for name in config.algorithm)
+    has_unstated = any(
+        has_declared_value(method, name) for name in {"rho", "sigma"} & config.algorithm.keys() if method
+    )
     if has_unstated and get_true_format(config) >= FIRST_FORMAT_WITH_LIMITED_RHO:
         text += " unstated"  # PDMM() and PDMM(rho=1.0) have equal settings, but only the first adapts rho.
     if shorten_interval(config):  # Up to release 0.16.0, such a run was stored without a verdict on convergence.

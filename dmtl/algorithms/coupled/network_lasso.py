@@ -7,14 +7,14 @@ and so resists a false force in directions that the rows leave undetermined.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import ClassVar, NamedTuple, cast
+from typing import Any, ClassVar, NamedTuple, SupportsIndex, cast
 
 import numpy as np
 
 from dmtl.algorithms.common.ball import project_onto_ball, project_onto_balls
 from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.coupled._couplings import find_max_edge_weight
-from dmtl.core._component import Unstated
+from dmtl.core._component import reduce_with_default
 from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
@@ -71,7 +71,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
 
     strength: float = 0.1
     """weight of the norms, a number of at least 0: the largest force of a neighbour"""
-    sigma: float = Unstated(0.3)
+    sigma: float = 0.3
     """dual step, above 0, the same on all ranks; any value converges; unless stated, lowered as rho of 'pdmm' is"""
     step_size: Schedule | None = None
     """tau, the primal step; default: 1 / (L + 2 sigma deg), each rank its own"""
@@ -82,6 +82,9 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.FRESH
     _preferred_screen: ClassVar[str] = "cs-plus"
     _convergence: ClassVar[Convergence] = Convergence(cross_validates=True)
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
+        return reduce_with_default(self, "sigma", protocol)
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'network-lasso' step_size")

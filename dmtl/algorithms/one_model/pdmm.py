@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import ClassVar, NamedTuple, cast
+from typing import Any, ClassVar, NamedTuple, SupportsIndex, cast
 
 import numpy as np
 
@@ -13,7 +13,7 @@ from dmtl.algorithms.common.ball import project_onto_balls
 from dmtl.algorithms.common.forces import Capped, compute_radii
 from dmtl.core._batched.ragged import find_layout, make_rank_array
 from dmtl.core._batched.values import count_nodes
-from dmtl.core._component import Unstated
+from dmtl.core._component import reduce_with_default
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -83,7 +83,7 @@ class PDMM(Algorithm[State], Capped):
     partially separable structure", arXiv:2405.09490, 2024.
     """
 
-    rho: float = Unstated(1.0)
+    rho: float = 1.0
     """edge penalty, above 0; unless stated, a run without cap, screen or attack adapts it to graph and curvature"""
     theta: float = 0.5
     """averaging, above 0 and at most 1"""
@@ -95,6 +95,9 @@ class PDMM(Algorithm[State], Capped):
     tolerates_loss: ClassVar[bool] = True
 
     recovery: ClassVar[Recovery] = Recovery.RESTARTS
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
+        return reduce_with_default(self, "rho", protocol)
 
     def __post_init__(self) -> None:
         if not self.rho > 0:

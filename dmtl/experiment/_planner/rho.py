@@ -16,7 +16,7 @@ from math import inf, sqrt
 import numpy as np
 
 from dmtl.algorithms.one_model.dadmm import DEFAULT_RHO_SHARE
-from dmtl.core._component import Unstated
+from dmtl.core._component import has_declared_value
 from dmtl.core._decision import METHOD_PREFIX, Decision
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Vec
@@ -53,7 +53,9 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     if any(getattr(type(plan.method), member, None) is not getattr(parent, member, None) for member in members):
         return plan  # This subclass has a default or steps of its own.
     default = getattr(plan.method, setting)
-    if not (isinstance(default, Unstated | None) and _is_exact(plan, facts)):
+    log = get_decision_log(plan)
+    is_stated = log.find_stated_value(METHOD_PREFIX + setting) is not None
+    if is_stated or not (has_declared_value(plan.method, setting) and _is_exact(plan, facts)):
         return plan
     tasks = get_tasks(plan)
     curvatures = np.vstack(tasks.allgather("mean curvature", lambda rank: [_estimate_curvatures(tasks.get(rank))]))
@@ -65,14 +67,13 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     mean, largest = np.median(curvatures, axis=0)
     high = _MAX_CURVATURE * mean / sqrt(gap * (2 - gap)) / (2 if name == "dadmm" else degree)
     is_limited = get_true_format(plan.config) >= FIRST_FORMAT_WITH_LIMITED_RHO
-    may_rise = not (is_limited and (facts.tasks or plan.config.standardise == "none"))
+    may_rise = not (is_limited and (facts.tasks or plan.config.start_from or plan.config.standardise == "none"))
     # A larger sigma shortens the primal steps of 'network-lasso'.
     low = high * sqrt(mean / largest) if may_rise and name != "network-lasso" else 0
     if low <= (default := default or DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
         return plan
     value = float(f"{np.clip(default, low, high):.2g}")  # The last digits differ between machines.
     reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."
-    log = get_decision_log(plan)
     rounds = log.request.rounds or inf
     lag = np.clip(_USUAL_LAG, sqrt(default / value), default / value / 3) if is_limited and name == "dadmm" else 0
     if rounds * sqrt(gap) < _MIN_CROSSINGS or rounds < lag:

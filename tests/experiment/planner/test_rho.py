@@ -5,12 +5,12 @@ import pickle
 import tomllib
 from dataclasses import replace
 
+import msgspec
 import numpy as np
 import pytest
 
 import dmtl
 from dmtl.algorithms import PDMM, NetworkLasso
-from dmtl.core._batched.values import Batched
 from dmtl.experiment.config import parse_config, to_toml
 from dmtl.study.runs import compute_run_key
 
@@ -184,16 +184,15 @@ def test_a_study_tells_an_unstated_value_from_the_same_stated_one():
         )
 
 
-def test_an_unstated_value_is_a_plain_number_in_a_batch():
-    assert (PDMM().rho * Batched(np.ones((3, 2), np.float32))).dtype == np.float32
+def test_an_unstated_value_is_a_plain_number_that_any_library_can_store():
+    assert msgspec.json.decode(msgspec.json.encode(PDMM()))["rho"] == 1
+    assert msgspec.json.schema(dmtl.Config)["$defs"]["Config"]["properties"]["truthful_scales"]["default"] is False
 
 
-@pytest.mark.parametrize(("method", "stated"), [("pdmm", "pdmm:rho=1"), ("network-lasso", "network-lasso:sigma=0.3")])
-@pytest.mark.parametrize("ranks", [4, 16])
-def test_an_unstated_value_computes_like_the_same_number_in_single_precision(method, stated, ranks):
-    settings = {"data": "synthetic", "ranks": ranks, "screen": "median", "rounds": 3, "dtype": "float32"}
-    first, second = (dmtl.simulate("ring", algorithm=spec, **settings).states[0].model for spec in (method, stated))
-    assert [array.tobytes() for array in first] == [array.tobytes() for array in second]
+def test_rho_does_not_rise_on_the_unscaled_rows_of_an_earlier_run(tmp_path):
+    settings = {"data": "produc", "tasks": "0-5", "ranks": 6}
+    dmtl.simulate("ring", **settings, algorithm="pdmm", standardise="none", rounds=1, out=tmp_path / "first")
+    assert plan_method(**settings, topology="ring", start_from=str(tmp_path / "first")).rho == 1
 
 
 @pytest.mark.parametrize("method", ["pdmm", "dadmm", "network-lasso"])
