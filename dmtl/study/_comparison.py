@@ -22,6 +22,7 @@ from operator import not_
 from typing import Any, NamedTuple
 
 import msgspec
+import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.node import Node, NodeState
@@ -146,7 +147,8 @@ def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], 
         while isinstance(method, Wrapped):
             method = method.inner
         if method.common_step and isinstance(method.step_size, float):
-            step_sizes.append(method.step_size)
+            # A stated step size applies to all columns, so it must be that of the steepest.
+            step_sizes.append(method.step_size * float(getattr(method, "shares", np.ones(1)).min()))
     if step_sizes:  # A rank whose loss is too steep for the common step takes a shorter one.
         outline[f"algorithm {format_method_name(plan.config.algorithm)}"]["step_size"] = _format_value(max(step_sizes))
     return outline

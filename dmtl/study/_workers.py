@@ -111,9 +111,10 @@ def _initialise_worker() -> None:
 
 
 def choose_timed_runs(pending_runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
-    """Return a few runs that stand for all. They are drawn from every fifth, which by default is one for each cell."""
-    keys = list(pending_runs)[::5]
-    return {key: pending_runs[key] for key in Random(0).sample(keys, min(len(keys), _MAX_TIMED_RUNS))}
+    """Return a few runs that stand for all, each from another cell."""
+    keys = list({repr({**config, "seed": 0}): key for key, config in pending_runs.items()}.values())
+    count = min(len(keys), max(_MAX_TIMED_RUNS // 2, len(pending_runs) // 5), _MAX_TIMED_RUNS)
+    return {key: pending_runs[key] for key in Random(0).sample(keys, count)}
 
 
 def estimate_cost(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:

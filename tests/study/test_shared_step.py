@@ -65,3 +65,13 @@ def test_a_method_keeps_its_step_size_if_only_another_one_has_a_screen(settings)
     assert np.isfinite(losses["laplacian/median"])
     single_loss = dmtl.simulate("complete", algorithm="diffusion", format=19, **settings).history["loss"][-1].mean()
     assert losses["diffusion"] == pytest.approx(single_loss)
+
+
+def test_the_advised_step_size_is_safe_in_the_steepest_column(settings):
+    rows = pd.read_csv(settings["data"])
+    rows.loc[:25:5, "b"] *= 100
+    rows.to_csv(settings["data"], index=False)
+    options = settings | {"topology": "complete", "rounds": 20}
+    method = find_advised_method(dmtl.run_study({"screen": ["average", "median"]}, seeds=1, **options))
+    losses = dmtl.simulate(options.pop("topology"), algorithm=method, **options).history["loss"]
+    assert losses[-1].mean() <= losses[0].mean()

@@ -24,12 +24,14 @@ def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_
     assert "PYTHONSAFEPATH" not in os.environ
 
 
-@pytest.mark.parametrize(("run_count", "timed_count"), [(1, 1), (15, 3), (1000, 6)])
+@pytest.mark.parametrize(("run_count", "timed_count"), [(1, 1), (3, 3), (15, 3), (1000, 6)])
 def test_an_estimate_times_few_runs_however_many_jobs_there_are(run_count, timed_count, monkeypatch):
     timed_keys = []
     compute_runs = _workers.compute_runs
     monkeypatch.setattr(_workers, "compute_runs", lambda runs, jobs, run: compute_runs(runs, 1, run))
-    estimate_cost({str(index): {} for index in range(run_count)}, 64, lambda key, _: timed_keys.append(key))
+    estimate_cost(
+        {str(index): {"rounds": index} for index in range(run_count)}, 64, lambda key, _: timed_keys.append(key)
+    )
     assert len(timed_keys) == timed_count
 
 
