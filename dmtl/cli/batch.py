@@ -41,7 +41,7 @@ from dmtl.experiment._checked_run import copy_plan, get_decision_log
 from dmtl.experiment._stored_code import has_import_path
 from dmtl.experiment.config import Config, get_true_format, parse_config, to_toml
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.formats.table import FIRST_FORMAT_WITH_ANY_NETWORK
+from dmtl.formats.table import FIRST_FORMAT_WITH_ANY_NETWORK, FIRST_FORMAT_WITH_TRUE_SCALES
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, find_stored_job, hash_experiment
 from dmtl.results.folder import locate_run_folder, translate_write_errors
@@ -420,6 +420,11 @@ def _adopt_stored_job(run_plan: Plan) -> Plan:
     """Return the plan with the settings of its stored run, if any. Raise ResultsError if its folder holds another."""
     request = get_decision_log(run_plan).request
     config = run_plan.config
+    if config.truthful_scales and not find_stored_job(locate_run_folder(config), config, request):
+        former = msgspec.structs.replace(config, truthful_scales=False)  # This was the default of earlier releases.
+        stored = find_stored_job(locate_run_folder(former), former, request)
+        if stored and get_true_format(stored) < FIRST_FORMAT_WITH_TRUE_SCALES:
+            return copy_plan(run_plan, config=stored)
     if "flooding" in config.algorithm and request.algorithm.get("flooding", "auto") == "auto":
         stored = find_stored_job(locate_run_folder(config), config, request)
         if not stored and (config.asynchronous or config.time_varying or run_plan.topology.directed):

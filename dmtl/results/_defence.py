@@ -351,7 +351,8 @@ def _list_twin_caveats(config: Mapping[str, Any], is_slow: bool) -> Iterator[str
     """Yield a clause for each way in which an honest twin may not be the run without attack that the user expects."""
     if is_slow:
         yield SLOW_TWIN
-    if not config.get("truthful_scales") and any(group.get("attack") for group in config["byzantine"]):
+    shares_scale = not {config.get("standardise"), config.get("targets")} <= {"none", "own"}
+    if shares_scale and not config.get("truthful_scales") and any(group.get("attack") for group in config["byzantine"]):
         yield "the comparison includes the attackers' false scales"
     source = config.get("data", {}).get("name", "")
     if source in _USER_SOURCES or ":" in source:

@@ -59,6 +59,18 @@ def test_a_repeated_command_finds_its_job_whichever_relay_that_has(relay, out, t
     assert dmtl("run", "--resume", str(folder)).code == 0
 
 
+@pytest.mark.parametrize("out", [(), ("--out", "results")], ids=["default folder", "named folder"])
+@pytest.mark.parametrize(("setting", "is_found"), [("format=19", True), ("truthful_scales=false", False)])
+def test_a_repeated_command_finds_an_attacked_job_of_an_earlier_release(setting, is_found, out, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run = ("run", "--ranks", "4", "--topology", "complete", "--byzantine", "1", "--rounds", "3", *out)
+    assert dmtl(*run, "-q", "--set", setting).code == 0
+    settings = next(tmp_path.rglob("config.toml"))
+    if is_found:  # That release wrote its own format.
+        settings.write_text(re.sub(r"(?m)^format = \d+", "format = 19", settings.read_text()))
+    assert (f"out={settings.parent.relative_to(tmp_path)}\n" in dmtl("slurm", "--", *run).stdout) == is_found
+
+
 @pytest.mark.parametrize(
     ("scheduler", "directive", "has_memory"),
     [

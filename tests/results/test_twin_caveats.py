@@ -33,6 +33,7 @@ def draw_sites():
     [
         ("--set truthful_scales=false", True),
         ("", False),
+        ("--set truthful_scales=false --standardise none", False),
         ("--set truthful_scales=false --poison label-flip", False),
         ("--set truthful_scales=false --set twin=silent", False),  # Its silent attackers claim the same scales.
     ],
