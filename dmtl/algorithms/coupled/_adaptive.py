@@ -42,7 +42,6 @@ from dmtl.algorithms.coupled._posteriors import (
     count_features,
     make_posterior,
 )
-from dmtl.algorithms.coupled._unlike import are_neighbours_unlike
 from dmtl.core._batched.groups import call_by_branch
 from dmtl.core._batched.ragged import apply_by_length, select_entries
 from dmtl.core._batched.values import collect_objects, each, either, number
@@ -237,6 +236,8 @@ def _check_likeness(state: State, messages: Block, is_valid: Mask, task: Task) -
     """Return the new ``is_unlike`` of a classifier. The first update decides, if the ranks propose local models."""
     if state.updates or not is_valid.any() or not np.array_equal(state.proposal, state.x):
         return state.is_unlike
+    from dmtl.algorithms.coupled._unlike import are_neighbours_unlike  # Regressions need not load it.
+
     return are_neighbours_unlike(task, messages[is_valid, 0])
 
 

@@ -58,7 +58,7 @@ def test_one_unlike_site_changes_no_bit_of_the_others(monkeypatch):
     tasks = [draw_task(rank, shift=rank == 0) for rank in range(6)]
     result = run(tasks)
     assert list_unlike_ranks(result) == [0]
-    monkeypatch.setattr(_adaptive, "are_neighbours_unlike", lambda *_: False)
+    monkeypatch.setattr(_unlike, "are_neighbours_unlike", lambda *_: False)
     np.testing.assert_array_equal(result.models[1:], run(tasks).models[1:])
 
 
