@@ -7,7 +7,6 @@ import gzip
 import io
 import lzma
 import os
-import re
 import sys
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -124,17 +123,14 @@ def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
 def is_utf8_despite(path: Path, encoding: str) -> bool:
     """Return whether a file is valid UTF-8, whose characters ``encoding`` would split or whose lines it would join.
 
-    Validity alone proves too little, since many characters of GBK or Shift JIS are also one character of UTF-8. So
-    are some short Cyrillic words, and therefore a single letter of two bytes beyond the Latin ones proves nothing.
+    Validity alone proves too little, since many characters of GBK or Shift JIS are also one character of UTF-8.
     """
     is_misread = False
-    letters = set[str]()
     with suppress(UnicodeError, LookupError), open_bytes(path) as file, io.TextIOWrapper(file, "utf-8") as stream:
         while (text := stream.read(BLOCK_BYTES)) and "\0" not in text:
             other_text = text.encode().decode(encoding, "replace")
             is_misread |= len(other_text) > len(text) or other_text.count("\n") < text.count("\n")
-            letters.update(re.findall(r"[^\x00-\x7f]", text) if len(letters) < 2 else ())
-        return is_misread and not text and not re.fullmatch(r"[\u0250-\u07ff]", "".join(letters))
+        return is_misread and not text
     return False
 
 
