@@ -7,7 +7,6 @@ import os
 import sys
 import traceback
 from collections.abc import Mapping
-from copy import copy
 from typing import Any
 
 from dmtl.core.errors import ConfigError
@@ -31,25 +30,25 @@ def _asks_for_last(trainer: Any) -> bool:
     return any(arguments.get("self") is trainer and arguments.get("ckpt_path") == "last" for arguments in calls)
 
 
+def _end_silence(trainer: Any) -> bool:
+    """Let this rank log, and return whether Lightning had silenced it, as it does unless SLURM_PROCID is 0."""
+    rank_zero_only = sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only
+    was_silent = rank_zero_only.rank != trainer.global_rank
+    rank_zero_only.rank = trainer.global_rank
+    return bool(was_silent)
+
+
 class LightningEvents(SiteCallback):
     """Event handlers that make a Lightning ``Trainer`` one site of the network."""
 
     _saved: Mapping[str, Any] | None = None
     _resumed_step = 0
 
-    _silenced: tuple[int, list[Any]] | None = None
-    """The rank that Lightning has read from Slurm, and the loggers, while an evaluation logs into subfolders."""
-
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
         """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
-        # Lightning has read this rank from SLURM_PROCID, and silences the loggers of all ranks but 0.
-        rank_zero_only = sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only
-        if stage != "fit" and rank_zero_only.rank:  # Perhaps not all ranks evaluate, so they cannot compare folders.
-            self._silenced = rank_zero_only.rank, trainer.loggers
-            trainer.loggers = [self._move_to_subfolder(copy(logger)) for logger in trainer.loggers]
-        rank_zero_only.rank = trainer.global_rank
         if stage != "fit":
             return
+        _end_silence(trainer)
         self._check_unused()
         refuse_ddp(self._peer.size)
         # The default logger takes the next free version number, and several ranks may take the same one.
@@ -76,21 +75,22 @@ class LightningEvents(SiteCallback):
             if path and any(isinstance(others, list) and path in others for others in lower_paths):
                 self._move_to_subfolder(logger)
 
-    def teardown(self, trainer: Any, module: Any, stage: str) -> None:
-        """Give the Trainer its own loggers again after an evaluation that came before ``fit``."""
-        if self._silenced:
-            sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only.rank, trainer.loggers = self._silenced
-            self._silenced = None
+    def on_test_start(self, trainer: Any, module: Any) -> None:
+        """Let a rank that evaluates before ``fit`` log into a subfolder. Others may not evaluate, so none is asked."""
+        if _end_silence(trainer):
+            for logger in trainer.loggers:
+                self._move_to_subfolder(logger)
 
-    def _move_to_subfolder(self, logger: Any) -> Any:
-        """Let a logger of files write into a subfolder for this rank, and return it."""
+    on_validation_start = on_predict_start = on_test_start
+
+    def _move_to_subfolder(self, logger: Any) -> None:
+        """Let a logger of files write into a subfolder for this rank."""
         if any(base.__name__ in _FILE_LOGGERS for base in type(logger).__mro__):
             version = logger.version if isinstance(logger.version, str) else f"version_{logger.version}"
             logger._version = os.path.join(version, f"rank-{self._peer.rank:04d}")
             logger._experiment = None
         elif logger.log_dir:
             issue_warnings([f"several ranks may log into {logger.log_dir}. Give each rank's logger its own folder."])
-        return logger
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         """Attach the optimisers, and load the state of the network if the Trainer resumes."""
