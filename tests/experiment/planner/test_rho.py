@@ -177,6 +177,14 @@ def test_a_copied_object_is_planned_like_the_original(clone):
     assert plan_method(algorithm=clone(PDMM(rho=1.0))).rho == 1
 
 
+def test_a_subclass_may_say_itself_how_it_is_copied():
+    class Reduced(PDMM):
+        def __reduce__(self):
+            return Reduced, (self.rho,)
+
+    assert copy.deepcopy(Reduced()) == Reduced()
+
+
 def test_a_study_tells_an_unstated_value_from_the_same_stated_one():
     for settings, count in (({}, 2), ({"format": 19}, 1)):
         assert (
