@@ -397,7 +397,22 @@ def _plan_job(settings: Mapping[str, Any], processes: int) -> tuple[Plan, int]:
         run_plan = plan_for_runner(config, error.tasks)
     tasks = run_plan.topology.size - joiners
     check_features(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
-    return _adopt_stored_job(run_plan), processes or tasks
+    former_plan = None if "truthful_scales" in settings else _adopt_false_scales(run_plan)
+    return former_plan or _adopt_stored_job(run_plan), processes or tasks
+
+
+def _adopt_false_scales(run_plan: Plan) -> Plan | None:
+    """Return the plan of the same command's stored run, if that began when false scales were the default."""
+    config = run_plan.config
+    request = get_decision_log(run_plan).request
+    if not config.truthful_scales or find_stored_job(locate_run_folder(config), config, request):
+        return None
+    former = msgspec.structs.replace(config, truthful_scales=False)
+    stored = find_stored_job(locate_run_folder(former), former, request)
+    if not stored or get_true_format(stored) >= FIRST_FORMAT_WITH_TRUE_SCALES:
+        return None
+    print_notice(f"the job resumes {stored.out}, whose attackers report false scales. Another --out begins anew.")
+    return copy_plan(run_plan, config=stored)
 
 
 def _check_resumable(config: Config, processes: int) -> None:
@@ -420,11 +435,6 @@ def _adopt_stored_job(run_plan: Plan) -> Plan:
     """Return the plan with the settings of its stored run, if any. Raise ResultsError if its folder holds another."""
     request = get_decision_log(run_plan).request
     config = run_plan.config
-    if config.truthful_scales and not find_stored_job(locate_run_folder(config), config, request):
-        former = msgspec.structs.replace(config, truthful_scales=False)  # This was the default of earlier releases.
-        stored = find_stored_job(locate_run_folder(former), former, request)
-        if stored and get_true_format(stored) < FIRST_FORMAT_WITH_TRUE_SCALES:
-            return copy_plan(run_plan, config=stored)
     if "flooding" in config.algorithm and request.algorithm.get("flooding", "auto") == "auto":
         stored = find_stored_job(locate_run_folder(config), config, request)
         if not stored and (config.asynchronous or config.time_varying or run_plan.topology.directed):

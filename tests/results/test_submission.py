@@ -68,7 +68,10 @@ def test_a_repeated_command_finds_an_attacked_job_of_an_earlier_release(setting,
     settings = next(tmp_path.rglob("config.toml"))
     if is_found:  # That release wrote its own format.
         settings.write_text(re.sub(r"(?m)^format = \d+", "format = 19", settings.read_text()))
-    assert (f"out={settings.parent.relative_to(tmp_path)}\n" in dmtl("slurm", "--", *run).stdout) == is_found
+    line = f"out={settings.parent.relative_to(tmp_path)}\n"
+    done = dmtl("slurm", "--", *run)
+    assert (line in done.stdout) == ("false scales" in done.stderr) == is_found
+    assert line not in dmtl("slurm", "--", *run, "--set", "truthful_scales=true").stdout
 
 
 @pytest.mark.parametrize(
