@@ -75,7 +75,7 @@ def count_verdicts(screen: str, graph: str, seed: int) -> Counter[str]:
 
 def measure_seconds(options: str, twin: str) -> float:
     """Return the processor seconds of a whole command with two attackers among ten ranks."""
-    attack = f"--ranks 10 --topology random-regular:d=6 --byzantine 2 --set twin={twin} --set truthful_scales=false -q"
+    attack = f"--ranks 10 --topology random-regular:d=6 --byzantine 2 --set twin={twin} -q"
     before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
     with TemporaryDirectory() as folder:
         command = [sys.executable, "-m", "dmtl", "run", *options.split(), *attack.split(), "--out", folder]
