@@ -62,6 +62,7 @@ def compute_expected_cells(runs, against, where, rows, columns, worst=""):
     return {key: (cell["mean"], cell["sem"] * stats.t.ppf(0.975, 1)) for key, cell in cells.iterrows()}
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("against", BASELINES, ids=lambda against: ",".join(map("=".join, against.items())))
 def test_every_layout_of_differences_equals_pandas(study, against):
     result, runs = study

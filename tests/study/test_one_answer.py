@@ -74,6 +74,7 @@ def measure_resumed_run(folder, attack, byzantine=(), **settings):
     return [outcome.error for outcome in summary.outcomes if outcome.rank != ATTACKER]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("seed", range(12))
 def test_a_drawn_experiment_has_the_same_errors_however_it_is_run(seed, tmp_path):
     draw = random.Random(seed).choice
