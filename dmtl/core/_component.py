@@ -48,7 +48,8 @@ def has_declared_value(component: Any, setting: str) -> bool:
 def reduce_with_default(component: Any, setting: str, protocol: SupportsIndex) -> Any:
     """Return the result of ``__reduce_ex__`` with which a pickle keeps the answer of ``has_declared_value``."""
     reduction = object.__reduce_ex__(component, max(int(protocol), 2))
-    if type(component).__reduce__ is not object.__reduce__ or not has_declared_value(component, setting):
+    reducer: object = type(component).__reduce__
+    if reducer is not object.__reduce__ or not has_declared_value(component, setting):
         return reduction
     return _restore_default, (setting, *reduction[:3])
 
