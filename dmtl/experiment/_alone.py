@@ -44,7 +44,8 @@ _ROW_OVERHEAD = 3000
 def plan_local(local: Local, draft: Draft) -> Plan:
     """Return the plan of the method ``local``. By default it trains a neural network as 'median-pull' does.
 
-    With ``best=true``, attackers report true statistics for the common scale, unless the user has stated otherwise.
+    With ``best=true``, attackers report true statistics for the common scale in the formats in which false ones were
+    the default.
     """
     loss = (draft.config.task or {}).get("name")
     is_neural_network = loss in NEURAL_LOSSES
@@ -61,11 +62,11 @@ def plan_local(local: Local, draft: Draft) -> Plan:
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
         return draft._replace(settings=draft.settings.record(changes)).assemble(method)
     config = draft.config
-    if local.best and FIRST_FORMAT_WITH_ONE_BASELINE <= get_true_format(config) < FIRST_FORMAT_WITH_TRUE_SCALES:
-        is_unstated = draft.settings.find_stated_value("truthful_scales") is None
-        if is_unstated and any(group.attack for group in config.byzantine):
-            log = draft.settings.decide("truthful_scales", True, "no attacker may distort learning alone.")
-            return draft._replace(settings=log).assemble(local)
+    has_false_scales = not config.truthful_scales and any(group.attack for group in config.byzantine)
+    is_corrected = FIRST_FORMAT_WITH_ONE_BASELINE <= get_true_format(config) < FIRST_FORMAT_WITH_TRUE_SCALES
+    if local.best and has_false_scales and is_corrected:
+        log = draft.settings.decide("truthful_scales", True, "no attacker may distort learning alone.")
+        return draft._replace(settings=log).assemble(local)
     return draft.assemble(local)
 
 

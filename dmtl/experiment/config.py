@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import astuple, replace
-from enum import Enum
 from functools import cache
 from typing import Any, Literal, TypeVar
 
@@ -53,6 +52,7 @@ __all__ = [
     "is_stated",
     "parse_config",
     "read_settings_file",
+    "resolve_scales",
     "select_result_settings",
     "to_toml",
 ]
@@ -82,18 +82,6 @@ _NON_NEGATIVE_KEYS = (
 def _make_component_field(key: str) -> Any:
     """Return a struct field whose default is the spec of the default component for the setting ``key``."""
     return msgspec.field(default_factory=lambda: {"name": DEFAULTS[key]})
-
-
-class _Unstated(Enum):
-    """The default of ``truthful_scales``, which ``Config`` replaces at once by a truth value."""
-
-    SCALES = False
-
-    def __repr__(self) -> str:
-        return "False"  # This is the value of a ``Config()``, which has no attackers.
-
-
-_UNSTATED: Any = _Unstated.SCALES
 
 
 class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
@@ -138,13 +126,8 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """Whether a stream takes no models from ``--start-from``, because 'auto' has chosen its method."""
     has_screened_step: bool = False
     """Whether the plain average takes the default step size of a screen, because a study compares the two."""
-
-    def __repr__(self) -> str:
-        """Leave out later fields while they are empty, so that the released signature of ``Config`` reads the same."""
-        values = msgspec.structs.asdict(self)
-        later_names = ("graph", "needs_effects", "can_stream_best", "restarts_stream", "has_screened_step")
-        names = [name for name in values if values[name] or name not in later_names]
-        return f"Planning({', '.join(f'{name}={values[name]!r}' for name in names)})"
+    has_unstated_scales: bool = False
+    """Whether the planner has filled in ``truthful_scales`` without any Byzantine rank, so that no digest names it."""
 
 
 class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
@@ -301,8 +284,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         Whether each rank's model is scored on its own test rows, or on those of all ranks together. The latter is the
         global test error of papers on decentralised learning.
     truthful_scales : bool, optional
-        Whether attackers report the true means and variances of their rows when ranks agree on a common scale. It is
-        true by default if there are Byzantine ranks. With False, as up to release 0.19.0, they claim extreme numbers.
+        Whether attackers report the true means and variances of their rows when ranks agree on a common scale. By
+        default they do. With False, as up to release 0.19.0, they claim extreme numbers.
     curve_rows : int, default=0
         The size of each rank's samples of rows, on which a neural network is scored before the last round. With 0, all
         rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
@@ -402,7 +385,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     tune_folds: int | None = None
     inactive_links: Literal["ignored", "missing"] = "ignored"
     test_set: Literal["own", "common"] = "own"
-    truthful_scales: bool = _UNSTATED
+    truthful_scales: bool | None = None
     curve_rows: int = 0
     strict_scales: bool = True
     rank_order: Literal["auto", "tasks", "nodes", "former"] = "auto"
@@ -416,9 +399,6 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
             if key == "byzantine":
                 value = [_parse_group(index, group) for index, group in enumerate(value)]
             msgspec.structs.force_setattr(self, key, value)
-        if self.truthful_scales is _UNSTATED:
-            is_truthful = bool(self.byzantine) and get_true_format(self) >= FIRST_FORMAT_WITH_TRUE_SCALES
-            msgspec.structs.force_setattr(self, "truthful_scales", is_truthful)
         for key in _NON_NEGATIVE_KEYS:
             if not getattr(self, key) >= 0:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It must be at least 0.")
@@ -457,6 +437,20 @@ def get_true_format(config: Config) -> int:
     return detect_format({"format": config.format, "preprocessing": config.preprocessing})
 
 
+def resolve_scales(config: Config) -> Config:
+    """Return the settings with the default of their format in place of an unstated ``truthful_scales``."""
+    if config.truthful_scales is not None:
+        return config
+    is_truthful = get_true_format(config) >= FIRST_FORMAT_WITH_TRUE_SCALES
+    planning = msgspec.structs.replace(config.planning, has_unstated_scales=not config.byzantine)
+    return msgspec.structs.replace(config, truthful_scales=is_truthful, planning=planning)
+
+
+def _has_idle_scales(config: Config) -> bool:
+    """Return whether the resolved ``truthful_scales`` is a default that concerns no rank, and so is not stored."""
+    return config.planning.has_unstated_scales and not config.byzantine
+
+
 def has_silent_twin(settings: Mapping[str, Any]) -> bool:
     """Return whether the Byzantine ranks of a run's twin are silent, and not honest. The settings may be stored."""
     return settings.get("twin") == "silent" or detect_format(settings) < FIRST_FORMAT_WITH_HONEST_TWIN
@@ -488,8 +482,7 @@ def parse_config(raw: Mapping[str, Any]) -> Config:
         settings |= NEW_SETTINGS_MARKER  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
     components = {key: settings.pop(key) for key in _COMPONENT_KEYS if key in settings}
-    values = msgspec.structs.asdict(_convert_to_struct(settings, Config, ""))
-    return Config(**{key: values[key] for key in settings} | components)  # A default may depend on the components.
+    return Config(**msgspec.structs.asdict(_convert_to_struct(settings, Config, "")) | components)
 
 
 def is_stated(config: Config, key: str) -> bool:
@@ -526,11 +519,11 @@ def to_toml(config: Config) -> str:
     """Return the whole configuration as TOML, which ``parse_config`` reads back."""
     import tomli_w
 
-    settings = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
-    if config.twin and config.byzantine and has_silent_twin(msgspec.structs.asdict(config)):
-        settings["twin"] = "silent"  # The present format would not imply it.
-    if not (config.truthful_scales or config.byzantine):
-        del settings["truthful_scales"]  # Attackers that are added to these settings later get the default.
+    first_line = {"format": get_true_format(config)}  # The run resumes and repeats by the rules of this format.
+    settings = first_line | msgspec.to_builtins(config) | first_line
+    if _has_idle_scales(config):
+        del settings["truthful_scales"]
+    settings["planning"].pop("has_unstated_scales", None)
     if not settings["planning"]:
         del settings["planning"]
     return tomli_w.dumps({key: _drop_none(value) for key, value in settings.items() if value is not None})
@@ -538,7 +531,9 @@ def to_toml(config: Config) -> str:
 
 def select_result_settings(config: Config) -> dict[str, Any]:
     """Return all settings that can change the result of a run."""
-    settings = strip_added_settings(msgspec.to_builtins(config))
+    config = resolve_scales(config)
+    scales = {"truthful_scales": config.truthful_scales and not _has_idle_scales(config)}
+    settings = strip_added_settings(msgspec.to_builtins(config) | scales)
     link = parse_link(config.link)
     settings["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
     for key in {*_HOUSEKEEPING_KEYS, *_TIMING_KEYS} - set(_TIMING_KEYS if config.asynchronous else ()):

@@ -48,7 +48,7 @@ from dmtl.experiment._planner.scales import decide_scales
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment._planner.strength import decide_strength
 from dmtl.experiment._task_level import warn_of_task_level_columns
-from dmtl.experiment.config import Config, Planning, get_true_format
+from dmtl.experiment.config import Config, Planning, get_true_format, resolve_scales
 from dmtl.experiment.solvers import count_batches, decide_solver
 from dmtl.experiment.specs import Spec, complete_spec, describe_as_spec, describe_screen, make_from_spec, make_screen
 from dmtl.experiment.stages._preparation import prepare_data_and_network
@@ -151,7 +151,7 @@ def _make_plan(
     """Make all decisions of a run, and return its plan."""
     rules = choose_defence_rules(get_true_format(request))
     method = make_from_spec("algorithm", request.algorithm)
-    log, method = decide_screened_form(DecisionLog(request, request), method, rules)
+    log, method = decide_screened_form(DecisionLog(request, resolve_scales(request)), method, rules)
     log = decide_attack(log, method)
     log, facts = prepare_data_and_network(log, method, rules, ranks, collective, tasks, caller.choose_topology)
 
@@ -303,6 +303,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         can_stream_best=can_stream_best,
         restarts_stream=config.planning.restarts_stream,
         has_screened_step=request.planning.has_screened_step,
+        has_unstated_scales=config.planning.has_unstated_scales,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))
 

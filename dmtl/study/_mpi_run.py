@@ -92,10 +92,15 @@ def _format_stated_settings(config: Config) -> str:
     """
     import tomli_w
 
-    from dmtl.experiment.config import is_stated, to_toml
+    from dmtl.experiment.config import is_stated, parse_config, to_toml
 
     settings = tomllib.loads(to_toml(config))
-    kept_keys = [key for key in settings if key in ("format", "truthful_scales") or is_stated(config, key)]
+    defaults = parse_config({"format": settings["format"]})  # An earlier format has defaults of its own.
+    kept_keys = [
+        key
+        for key in settings
+        if key == "format" or is_stated(config, key) or getattr(config, key) != getattr(defaults, key)
+    ]
     return tomli_w.dumps({key: settings[key] for key in kept_keys})
 
 

@@ -7,6 +7,7 @@ import tomllib
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 import dmtl
 from dmtl.experiment.config import Config, hash_config, parse_config, to_toml
@@ -30,19 +31,54 @@ def test_an_attack_that_never_begins_changes_the_models_only_with_false_scales()
     [({}, True), ({"truthful_scales": False}, False), ({"format": 19}, False), ({"format": 8}, False)],
 )
 def test_stated_and_stored_false_scales_survive_every_way_of_passing_settings(settings, is_truthful):
-    settings = {"byzantine": 1, **settings}
+    settings = {"byzantine": 1, "force": True, **settings}
     config = parse_config(settings)
     copies = [Config(**settings), pickle.loads(pickle.dumps(config))]
     copies += [parse_config(tomllib.loads(write(config))) for write in (to_toml, _format_stated_settings)]
-    assert all(copy.truthful_scales is is_truthful for copy in (config, *copies))
+    assert all(dmtl.plan(copy).config.truthful_scales is is_truthful for copy in (config, *copies))
 
 
-def test_attackers_that_are_added_to_the_file_of_an_honest_run_report_true_scales():
-    assert parse_config({**tomllib.loads(to_toml(Config())), "byzantine": 1}).truthful_scales
+@pytest.mark.parametrize("stated", [{}, {"truthful_scales": False}], ids=["unstated", "false"])
+@pytest.mark.parametrize("origin", ["settings", "plan", "stored plan"])
+def test_attackers_that_are_added_later_make_the_experiment_that_the_settings_give_directly(origin, stated):
+    settings = {"data": "produc", "tasks": "0-5", "topology": "complete", "screen": "median", "rounds": 20}
+    attacked = Config(**settings, **stated, byzantine=[{"ranks": [1], "attack": "sign-flip"}])
+    honest = Config(**settings) if origin == "settings" else dmtl.plan(Config(**settings)).config
+    honest = parse_config(tomllib.loads(to_toml(honest))) if origin == "stored plan" else honest
+    direct, derived = dmtl.plan(attacked), dmtl.plan(replace(honest, byzantine=attacked.byzantine, **stated))
+    assert derived.config.truthful_scales is (not stated)
+    assert hash_config(derived.config) == hash_config(direct.config)
+    losses = [plan.node(0).task.loss(np.ones(plan.node(0).task.dim)) for plan in (direct, derived)]
+    assert losses[0] == losses[1]
 
 
-def test_a_run_without_byzantine_ranks_keeps_its_digest():
-    assert hash_config(Config()) == hash_config(parse_config({})) == hash_config(Config(truthful_scales=False))
+@pytest.mark.parametrize(("settings", "is_truthful"), [({}, True), ({"format": 19}, False)])
+def test_the_plan_of_a_run_without_attackers_has_a_truth_value_that_no_digest_names(settings, is_truthful):
+    assert Config(**settings).truthful_scales is None
+    planned = dmtl.plan(Config(ranks=3, **settings)).config
+    assert planned.truthful_scales is is_truthful
+    assert "scales" not in to_toml(planned).replace("strict_scales", "")
+    stated = dmtl.plan(Config(ranks=3, truthful_scales=False, **settings)).config
+    assert hash_config(planned) == hash_config(dmtl.plan(planned).config) == hash_config(stated)
+
+
+@pytest.mark.parametrize(
+    ("settings", "digest"),
+    [
+        ({}, "417db03c"),
+        ({"truthful_scales": True}, "cd8f91af"),
+        ({"byzantine": 1}, "1a662bda"),
+        ({"byzantine": 1, "truthful_scales": False}, "db3e5a9b"),
+        ({"byzantine": 1, "format": 19}, "db3e5a9b"),
+    ],
+)
+def test_settings_keep_the_digests_of_release_0_20_0(settings, digest):
+    assert hash_config(parse_config(settings)).startswith(digest)
+
+
+def test_a_study_on_ranks_passes_a_setting_that_differs_from_the_default_of_its_format():
+    config = parse_config({"format": 8, "inactive_links": "ignored"})
+    assert parse_config(tomllib.loads(_format_stated_settings(config))) == config
 
 
 @pytest.mark.parametrize(("settings", "is_truthful"), [({"format": 19}, True), ({"truthful_scales": False}, False)])

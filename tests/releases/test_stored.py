@@ -241,6 +241,22 @@ def test_a_run_resumes_twice_and_keeps_its_format(enter, release):
 
 
 @pytest.mark.parametrize("release", RELEASES)
+def test_a_run_from_stored_settings_keeps_their_format_when_it_resumes_and_repeats(enter, release):
+    name = "own-file"
+    enter(release, name)
+    settings = tomllib.loads(Path(name, "config.toml").read_text())
+    longer = "--rounds", str(settings["rounds"] + 10)
+    ran("run", "-q", "--config", f"{name}/config.toml", "--out", "whole", *longer)
+    ran("run", "-q", "--config", "whole/config.toml", "--out", "repeated")
+    assert tomllib.loads(Path("repeated/config.toml").read_text())["format"] == detect_format(settings)
+    assert models(Path("repeated")) == models(Path("whole"))
+    ran("run", "-q", "--config", f"{name}/config.toml", "--out", "parts")
+    ran("run", "-q", "--resume", "parts", *longer)
+    assert models(Path("parts")) == models(Path("whole"))
+    ran("report", "parts")
+
+
+@pytest.mark.parametrize("release", RELEASES)
 def test_changed_data_are_still_noticed(enter, release):
     enter(release, "own-file")
     Path("sites.csv").write_text(Path("sites.csv").read_text() + "s1,1,1,1\n")
@@ -429,5 +445,5 @@ def test_stored_settings_are_told_from_those_written_by_hand(unpacked):
     assert (detect_format(first), detect_format(second)) == (1, 2)
     assert detect_format({key: value for key, value in first.items() if key not in ("out", "name")}) == 1
     assert detect_format({"algorithm": "mgda", "standardise": True, "rounds": 10, "seed": 1}) == FORMAT
-    assert tomllib.loads(to_toml(parse_config(first)))["format"] == FORMAT
+    assert tomllib.loads(to_toml(parse_config(first)))["format"] == 1
     assert hash_config(parse_config(tomllib.loads(to_toml(parse_config(first))))) == hash_config(parse_config(first))

@@ -57,7 +57,7 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     twin = copy_plan(plan, config=config, byzantine=byzantine, seat=collective, own=own_ranks)
     # Poison and false scales change the rows, and a user-defined task may keep a state.
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
-    has_same_rows &= is_silent or config.truthful_scales
+    has_same_rows &= is_silent or bool(config.truthful_scales)
     has_foreign_module = plan.task.uses_device and not is_instance_of(plan.task, "dmtl.tasks._cnn:CNN")
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or has_foreign_module:
         twin = replace(twin)  # The copy does not reuse the cached tasks.

@@ -194,7 +194,7 @@ def test_a_study_tells_an_unstated_value_from_the_same_stated_one():
 
 def test_an_unstated_value_is_a_plain_number_that_any_library_can_store():
     assert msgspec.json.decode(msgspec.json.encode(PDMM()))["rho"] == 1
-    assert msgspec.json.schema(dmtl.Config)["$defs"]["Config"]["properties"]["truthful_scales"]["default"] is False
+    assert msgspec.json.schema(dmtl.Config)["$defs"]["Config"]["properties"]["truthful_scales"]["default"] is None
 
 
 def test_rho_does_not_rise_on_the_unscaled_rows_of_an_earlier_run(tmp_path):
