@@ -1,7 +1,6 @@
 """Ordinary experiments, whose mean test errors are stored in tests/accuracy.json.
 
-``python -m tests.support.accuracy [WORD...]`` rewrites the rows whose names contain all the words. Attackers also claim
-false scales, so that the rows hold the defence against these too.
+``python -m tests.support.accuracy [WORD...]`` rewrites the rows whose names contain all the words.
 """
 
 import json
@@ -63,7 +62,7 @@ def measure_job(seed, **job):
     attackers = ATTACKERS if "attack" in job else []
     if "data" in job:
         job |= {"twin": False, "baseline": False}
-    result = dmtl.simulate(GRAPH, byzantine=attackers or None, seed=seed, every=10**6, truthful_scales=False, **job)
+    result = dmtl.simulate(GRAPH, byzantine=attackers or None, seed=seed, every=10**6, **job)
     summary = result.summary()
     return np.delete(summary["test_error" if "test_error" in summary else "test_rmse"], attackers).mean()
 
@@ -118,7 +117,6 @@ def measure_weak_rows(seed):
 def measure_outnumbered_rank(seed):
     """Return the error rate of a rank with four Byzantine neighbours and two honest ones."""
     job = DIGITS | NEURAL_METHODS["diffusion"] | {"partition": "iid", "rounds": 50, "twin": False, "baseline": False}
-    job["truthful_scales"] = False
     graph = nx.circulant_graph(SITES, [1, 2, 3])
     result = dmtl.simulate(graph, byzantine=[2, 3, 9, 10], attack="sign-flip", seed=seed, every=10**6, **job)
     return result.summary().test_error.iloc[0]
