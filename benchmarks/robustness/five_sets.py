@@ -142,7 +142,6 @@ def measure_sites(name: str, seed: int, method: str, attack: str) -> tuple[np.nd
         if attack != "none":
             settings |= {
                 "byzantine": attackers,
-                "truthful_scales": False,
                 "poison" if attack in ("label-flip", "noise-features") else "attack": attack,
             }
         result = dmtl.simulate(TOPOLOGY, algorithm=algorithm, every=10**6, twin=False, baseline=False, **settings)
