@@ -63,7 +63,24 @@ WAYS_OUT_OF_THE_CORE = {
     "results.recorder": {"results._model.class_scores"},
     "tasks._evidence": {"_linear.ridge_prior", "_linear.spectrum"},
 }
-"""all imports by which a plain run gets there; remove one if you can, and add none"""
+"""the imports at the top of a file by which a plain run gets there; remove one if you can, and add none"""
+LOADED_BEYOND_THE_CORE = """
+_linear _linear.lbfgs _linear.numerics _linear.posterior _linear.ridge_prior _linear.spectrum _mixed _mixed.alone
+_mixed.coding _mixed.counts _mixed.likelihoods _mixed.marginal _mixed.scaled_classifier _mixed.screen _mixed.sparse
+_mixed.summary algorithms._alone algorithms._empirical_bayes algorithms._empirical_bayes.averaging
+algorithms._empirical_bayes.candidates algorithms._empirical_bayes.judging algorithms._empirical_bayes.numbers
+algorithms._empirical_bayes.records algorithms._empirical_bayes.rows algorithms._empirical_bayes.unseen
+algorithms._relay algorithms._relay._claim algorithms._relay.limit algorithms._relay.seal algorithms.local_steps
+algorithms.local_steps.steps algorithms.penalties algorithms.penalties.penalty algorithms.regularised
+algorithms.regularised._screened algorithms.regularised._screened.method algorithms.wrappers._search_record
+data.tables data.tables._formula data.tables._formula.bases data.tables._formula.expressions
+data.tables._formula.terms data.tables._labels data.tables._labels.codebook data.tables.schema results._model
+results._model._tensors results._model.class_scores results._model.fit_record results._model.flagged
+results._model.model_choice results._model.model_file results._model.summary results.report results.report.formatting
+results.report.hindsight results.report.limits results.report.message_status results.report.metrics
+results.report.reader results.report.stream results.report.summary
+"""
+"""all such modules that a plain attacked run of a classifier loads, by whatever import; the same rule holds"""
 
 
 @cache
@@ -134,7 +151,7 @@ def test_no_modules_import_each_other_in_a_circle():
 
 
 def test_a_plain_run_leaves_the_core_only_by_the_listed_imports():
-    """Imports inside functions do not count, because a run that does not call them does not pay for them."""
+    """This follows the imports at the top of each file. The next test finds those inside functions."""
     reached, pending, ways_out = set(), set(PLAIN_RUN), {}
     while pending:
         name = pending.pop()
@@ -144,6 +161,16 @@ def test_a_plain_run_leaves_the_core_only_by_the_listed_imports():
             ways_out[name] = beyond
         pending |= {*imported, name.rpartition(".")[0] or name} - beyond - reached
     assert ways_out == WAYS_OUT_OF_THE_CORE
+
+
+def test_a_real_run_loads_only_the_listed_modules_beyond_the_core(tmp_path):
+    code = "import atexit, sys; atexit.register(lambda: print(*sys.modules)); from dmtl.__main__ import main; main()"
+    words = "run --data digits --ranks 6 --topology complete --byzantine 1 --screen trimmed-mean"
+    command = [sys.executable, "-c", code, *words.split(), "--rounds", "3", "--out", str(tmp_path / "run")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=200)
+    assert done.returncode == 0, done.stderr
+    loaded = {name[5:] for name in done.stdout.splitlines()[-1].split() if name.startswith("dmtl.")}
+    assert set(filter(BEYOND_THE_CORE.match, loaded)) == set(LOADED_BEYOND_THE_CORE.split())
 
 
 def library() -> dict[str, Path]:
