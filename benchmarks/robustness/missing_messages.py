@@ -24,7 +24,6 @@ SETTINGS = {
     "rounds": 100,
     "eval_every": 100,
     "twin": False,
-    "truthful_scales": False,
 }
 SCREENS = "median trimmed-mean:b=2 w-msr:f=2 cs-plus:b=2 ios:f=2 krum:f=2"
 SEEDS = range(10, 13)

@@ -61,3 +61,8 @@ PAGES = {
 }
 """For each page, the name and the command of each measurement."""
 COMMANDS = {name: command for page in PAGES.values() for name, command in page.items()}
+WITH_FALSE_SCALES = {
+    *(*REAL_TABLES, "learnt-strength", "feature-scales", "audit", "faults", "outnumbered", "widths", "short-models"),
+    *("verdicts", "any-network", "timed-equivocation", "published-methods", "neural-clusters"),
+}
+"""The measurements whose scripts state ``truthful_scales=false``. Their pages say so below each table."""

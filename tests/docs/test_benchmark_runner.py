@@ -202,8 +202,8 @@ def test_a_ranking_has_the_suite_and_its_runs_repeat(name):
 
 
 def test_filling_replaces_only_the_marked_text(root):
-    renew_results(root, {"widths": "script.py a"})
-    frame = "before\n<!-- table widths -->\n{}\n<!-- end -->\nafter\n"
+    renew_results(root, {"costs": "script.py a"})
+    frame = "before\n<!-- table costs -->\n{}\n<!-- end -->\nafter\n"
     (root / "README.zh.md").write_text(frame.format("stale"))
     fill_pages(root)
     assert (root / "README.zh.md").read_text() == frame.format("\n| name | error |\n| --- | --- |\n| `a` | 0.50 |\n")

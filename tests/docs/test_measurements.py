@@ -72,3 +72,15 @@ def test_a_long_script_prints_its_table_in_a_short_form(script, tmp_path):
     text = printed(script, [*SECTIONS[script][0], *shlex.split(SHORT[script])], tmp_path)
     assert rows(text)
     assert "nan" not in text
+
+
+@pytest.mark.parametrize("script", sorted(SECTIONS))
+def test_a_section_says_if_its_script_states_false_scales(script):
+    is_false = re.search(r"truthful_scales\W+false", (ROOT / f"benchmarks/{script}.py").read_text("utf-8"), re.I)
+    sections = [
+        text
+        for page in ROOT.glob("benchmarks/*.md")
+        for text in page.read_text("utf-8").split("\n#")
+        if f"python benchmarks/{script}.py" in text
+    ]
+    assert not is_false or any("extreme means and variances" in text for text in sections)
