@@ -12,6 +12,7 @@ import numpy as np
 from dmtl.cli._console import format_count
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.specs import Spec
+from dmtl.results.report._canvas import PAPER_STYLE
 from dmtl.results.report.layouts import Points, find_grid_sides, lay_out_graph
 from dmtl.results.report.lettering import add_fallback_fonts, escape_label
 
@@ -30,6 +31,7 @@ def save_picture(graph: nx.Graph | nx.DiGraph, spec: Spec, path: Path) -> None:
     if path.suffix.lower() not in SUFFIXES:
         raise ConfigError(f"--draw {path} has the suffix {path.suffix!r}. Allowed: {', '.join(SUFFIXES)}.")
     try:
+        from matplotlib import rc_context
         from matplotlib.figure import Figure
     except ImportError:
         raise ConfigError("drawing needs matplotlib: pip install 'dmtl[report]'.") from None
@@ -37,7 +39,8 @@ def save_picture(graph: nx.Graph | nx.DiGraph, spec: Spec, path: Path) -> None:
     figure = Figure(figsize=_choose_size(graph, points), layout="constrained")
     _draw_graph(figure.add_subplot(), graph, points, spec)
     try:
-        add_fallback_fonts(figure).savefig(path, dpi=150)
+        with rc_context(PAPER_STYLE):
+            add_fallback_fonts(figure).savefig(path, dpi=150)
     except OSError as error:
         raise ConfigError(f"--draw {path}: {error.strerror or error}. Give a file that can be written.") from None
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from dmtl.cli._console import Line, format_range, format_ranks, print_json, print_sections, to_json_object
+from dmtl.cli._console import Line, format_range, format_ranks, print_json, print_notice, print_sections, to_json_object
 from dmtl.experiment._translation import translate_alias
 from dmtl.experiment.specs import build_topology, make_from_spec, parse_spec
-from dmtl.experiment.stages.network import find_fixed_size
+from dmtl.experiment.stages.network import find_fixed_size, get_file_warnings
 from dmtl.network._cuts import find_connected_parts
 from dmtl.network.generators.drawn import choose_defaults
 from dmtl.network.spectrum import MAX_DENSE_RANKS
@@ -27,6 +27,8 @@ def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: 
     if ranks is None and not generator.graph_file:
         ranks = find_fixed_size(generator, seed) or _DEFAULT_RANKS
     graph = generator.graph(ranks, seed)
+    for warning in get_file_warnings(graph):
+        print_notice(warning, warning=True)
     weights = resolve_weights(weights, graph)
     topology = build_topology(graph, weights)
     defaults = choose_defaults(generator, topology.size)

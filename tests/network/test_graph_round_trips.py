@@ -70,7 +70,7 @@ def test_a_graph_is_read_back_equal_or_refused_until_its_form_is_given(seed, tmp
             assert not text.startswith(("source", ",source"))
             continue
         # The header 0,1 above numbered nodes has the very bytes of a first link, so the run can only point it out.
-        if not (settings.get("header") and "header=true" in read.graph["as_read"]):
+        if not (settings.get("header") and "header=true" in "".join(read.graph["file_warnings"])):
             assert list_links(read, read.nodes(data="label")) == expected, (name, text)
 
 

@@ -56,6 +56,7 @@ __all__ = [
     "draw_graph",
     "find_fixed_size",
     "generate_graph",
+    "get_file_warnings",
     "keep_former_reading",
 ]
 
@@ -134,11 +135,16 @@ def build_network_on_graph(graph: Graph, generator: GraphGenerator, config: Conf
         if link_schedule
         else None
     )
-    warnings = _check_edge_weights(graph) or _warn_of_edge_weights(graph, weights)
+    warnings = get_file_warnings(graph) + (_check_edge_weights(graph) or _warn_of_edge_weights(graph, weights))
     warnings += _warn_of_degenerate_lattice(config.topology, topology)
     if keep_former_reading(generator, config) is not generator:
         warnings.append("an earlier release took a false keyword of this graph as true, and the run keeps that graph.")
     return Network(config, topology, changing_graph, compressor, _parse_conditions(config), byzantine, warnings)
+
+
+def get_file_warnings(graph: Graph) -> list[str]:
+    """Return the warnings that a graph may not be the one that its file means."""
+    return [] if isinstance(graph, Links) else [*graph.graph.get("file_warnings", ())]
 
 
 def _describe_graph(generator: GraphGenerator, ranks: int, config: Config) -> Spec | None:
@@ -269,14 +275,9 @@ def _check_edge_weights(graph: Graph) -> list[str]:
 
 
 def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
-    """Return a warning if a column of weights is unused, or the edge weights seem to be mixing weights or counts."""
+    """Return a warning if the edge weights seem to be mixing weights or counts."""
     if isinstance(graph, Links):
         return []
-    if column := graph.graph.get("unused_column"):
-        return [
-            f"the column {column[:60]!r} of the graph's file is not used, so all links couple their tasks equally. "
-            "If its numbers are the strengths of the coupling, call it weight; otherwise give file:PATH,weighted=false."
-        ]
     if _is_mixing_matrix(graph) and not is_import_path(weights):
         return [
             f"the graph is a mixing matrix, but its numbers are not used for mixing: they only couple tasks, as "

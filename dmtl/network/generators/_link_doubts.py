@@ -6,11 +6,11 @@ The table is the content of a graph file. The ends of a link are its two nodes.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import combinations
 
 from dmtl._inputs.cells import NUMBERS, classify_cell
-from dmtl.network.generators._margins import Rows
+from dmtl.network.generators._margins import Rows, is_counting_up
 
 __all__ = [
     "NEIGHBOUR_COLUMN",
@@ -21,9 +21,12 @@ __all__ = [
     "check_not_positional_lists",
     "check_not_ragged_lists",
     "check_not_size_line",
+    "check_not_transposed",
     "check_other_columns",
     "check_separator",
     "check_skipped_rows",
+    "describe_faulty_matrix",
+    "find_misread_cell",
     "is_symmetric_adjacency_list",
 ]
 
@@ -54,10 +57,45 @@ def check_not_coordinates(rows: Rows) -> None:
         first_cells & second_cells for first_cells, second_cells in combinations(name_columns, 2)
     )
     if is_unique and not has_shared_nodes:
+        if 0 < len(_find_stray_cells(rows)) < 3 and not any(map(_AXIS.fullmatch, rows[0])):
+            raise ValueError(describe_faulty_matrix(rows))
         raise ValueError(
             "it looks like coordinates of sites, and a graph needs links; list pairs of neighbouring sites under the "
             "header source,target, or give form=links if these are links"
         )
+
+
+def _find_stray_cells(rows: Rows) -> list[str]:
+    """Return the cells that keep a nearly square table from being a matrix: its words, or else unmatched names."""
+    if len(rows) < 3 or abs(len(rows) - len(rows[0])) > 2:
+        return []
+    entries, above, before = (
+        [cell for cell in cells if cell and classify_cell(cell) not in NUMBERS]
+        for cells in ((cell for row in rows[1:] for cell in row[1:]), rows[0], (row[0] for row in rows))
+    )
+    return entries or [names.pop() for names in ({*before} - {*above}, {*above} - {*before}) if len(names) == 1]
+
+
+def describe_faulty_matrix(rows: Rows, finding: str = "it looks like a matrix") -> str:
+    """Return the rules for a matrix, after the ``finding`` and the first cells of the table that break them."""
+    faults = " and ".join(f"the entry {cell[:60]!r}" for cell in dict.fromkeys(_find_stray_cells(rows)[:2]))
+    return (
+        f"{finding}{', but has ' * bool(faults)}{faults}; a matrix is square, with the same names above "
+        "and before its numbers or none, and a list needs the header source,target"
+    )
+
+
+def find_misread_cell(rows: Rows, nodes: Iterable[str]) -> str:
+    """Return the one cell for which a matrix may have been read as links, whose ``nodes`` are then its weights."""
+    cells = _find_stray_cells(rows)
+    return cells[0] if len(cells) == 1 and any(map(_FRACTION.fullmatch, nodes)) else ""
+
+
+def check_not_transposed(rows: Rows, reason: ValueError) -> None:
+    """Raise ValueError if a table that is refused for a ``reason`` could be a row of sources above a row of targets."""
+    ends = rows[1:] if len(rows) == 3 and is_counting_up(rows[0], 0) else rows  # pandas numbers the columns.
+    if len(ends) == 2 < len(ends[0]) and ({*ends[0]} & {*ends[1]} - {""} or all(map(str.isdecimal, ends[0]))):
+        raise ValueError(f"if two rows hold the sources and the targets of its links, transpose it; otherwise {reason}")
 
 
 def check_not_mutual(rows: Rows) -> None:

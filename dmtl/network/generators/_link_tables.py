@@ -28,9 +28,12 @@ from dmtl.network.generators._link_doubts import (
     check_not_mutual,
     check_not_ragged_lists,
     check_not_size_line,
+    check_not_transposed,
     check_other_columns,
     check_separator,
     check_skipped_rows,
+    describe_faulty_matrix,
+    find_misread_cell,
 )
 from dmtl.network.generators._margins import Choices, Rows, is_counting_up, strip_margins
 from dmtl.network.generators._matrix_market import ASK_DIRECTION, from_matrix_market, has_banner
@@ -55,6 +58,10 @@ _LINE = re.compile(r"^(?![^\S\n]*(?:[#%]|```|$)).+", re.MULTILINE)
 _MATRIX_OR_LINKS = "it may be a matrix or a list of links; give form=matrix or form=links"
 _ATTRIBUTES = re.compile(r"[ ,;\t]+\{.*\}$")
 _WHOLE_NUMBER = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
+_IS_LINKED = {
+    **dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "0", "0.0", ""), False),
+}
 _WEIGHT = re.compile(r"""[{ ]['"]weight['"]: *(?:[\w.]+\()?([^,)}]+)""")
 
 
@@ -159,34 +166,38 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
             check_not_ragged_lists(rows)
         return read_matrix(*matrix, choices)
     if choices.form == "matrix":
-        raise ValueError("a matrix is square, with the same names above and before its numbers or none")
+        raise ValueError(describe_faulty_matrix(rows, "it is given as a matrix"))
     graph = nx.DiGraph() if choices.directed else nx.Graph()
-    if choices.strict and choices.form == "auto":
-        check_not_mutual(rows)
-        if rows and SOURCES.isdisjoint(map(_normalise_column_name, rows[0])):
-            check_not_coordinates(rows)
-    link_rows = strip_margins(rows, choices) if choices.revised else rows
+    is_form_open = choices.form == "auto" and rows and SOURCES.isdisjoint(map(_normalise_column_name, rows[0]))
+    link_rows = Rows()
     try:
-        links, has_named_ends, unused_column = _parse_link_rows(link_rows, separator, choices)
-    except ValueError:
-        _check_no_matrix(rows, choices)
+        if choices.strict and choices.form == "auto":
+            check_not_mutual(rows)
+            if is_form_open:
+                check_not_coordinates(rows)
+        link_rows = strip_margins(rows, choices) if choices.revised else rows
+        links, has_named_ends, unused_column, truth_column = _parse_link_rows(link_rows, separator, choices)
+    except ValueError as error:
+        check_not_transposed(rows, error)
+        if link_rows:
+            _check_no_matrix(rows, choices)
         raise
     # Two columns of a matrix would pass for the ends of links, but they have loops or the same link twice.
     if len({frozenset(link[:2]) for link in links if link[0] != link[1]}) < len(links):
         _check_no_matrix(rows, choices)
-    if choices.header is None and separator != " " and link_rows and is_counting_up(link_rows[0], 0):
-        graph.graph["doubt"] = f"its first line {','.join(link_rows[0])} is a link, unless you give header=true"
-    elif (
-        choices.header is None
-        and _find_header_row(link_rows) == 0
-        and SOURCES.isdisjoint(map(_normalise_column_name, link_rows[0]))
-    ):
+    header_index = _find_header_row(link_rows) if choices.header is None else -1
+    if header_index is None and separator.strip(" ") and links and is_counting_up(link_rows[0], 0):
+        repetitions = {links[0]} if choices.directed else {links[0], ("1", "0", links[0][2])}
+        graph.graph["may_have_header"] = repetitions.isdisjoint(links[1:])  # Otherwise both readings give one graph.
+    elif header_index == 0 and SOURCES.isdisjoint(map(_normalise_column_name, link_rows[0])):
         graph.graph["doubt"] = f"its line {','.join(link_rows[0])[:80]} is a header, unless you give header=false"
     graph.graph["ends"] = Ends([link[0] for link in links], has_named_ends)
-    graph.graph["unused_column"] = unused_column
+    graph.graph |= {"unused_column": unused_column, "truth_column": truth_column}
     nodes = dict.fromkeys(node for link in links for node in link[:2])
     NODES.check(source, len(nodes))
     check_spellings(nodes)
+    if is_form_open:
+        graph.graph["misread_cell"] = find_misread_cell(rows, nodes)
     if choices.strict:
         check_skipped_rows(titles, {*nodes})
     if declared_size:
@@ -367,11 +378,7 @@ def _check_no_matrix(rows: Rows, choices: Choices) -> None:
     inner_cells = [cell or "0" for row in rows[1:] for cell in row[1:]]
     non_numbers = {cell for cell in {*inner_cells} if classify_cell(cell) not in NUMBERS}
     if 3 * sum(cell in non_numbers for cell in inner_cells) < len(inner_cells):
-        note = next((f", but has the entry {cell[:60]!r}" for cell in inner_cells if cell in non_numbers), "")
-        raise ValueError(
-            f"it looks like a matrix{note}; a matrix is square, with the same names above and before its numbers or "
-            f"none, and a list needs the header source,target"
-        )
+        raise ValueError(describe_faulty_matrix(rows))
 
 
 def _check_equal_weights(names: Sequence[str], matrix: Mat) -> None:
@@ -435,6 +442,8 @@ class _Links(NamedTuple):
     has_named_ends: bool
     unused_column: str
     """The name of a third column of numbers, if that name does not suggest weights."""
+    truth_column: str
+    """The name of a column that says which pairs are links, if the table lists all pairs of nodes."""
 
 
 def _parse_link_rows(rows: Rows, separator: str, choices: Choices) -> _Links:
@@ -488,7 +497,19 @@ def _parse_link_rows(rows: Rows, separator: str, choices: Choices) -> _Links:
         integer_names = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in nodes}
         links = [(integer_names[u], integer_names[v], w) for u, v, w in links]
     weights = _normalise_numbers([w for _, _, w in links], separator)
-    return _Links([(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)], has_named_ends, unused_column)
+    links = [(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)]
+    return _Links(links, has_named_ends, unused_column, _find_truth_column(header, body, source_column, target_column))
+
+
+def _find_truth_column(header: Sequence[str], body: Rows, source: int, target: int) -> str:
+    """Return the name of a column that is true for some and false for others of all pairs of nodes, if there is one."""
+    rows = [row for row in body if len(header) > 2 and row != header and "" != row[source] != row[target] != ""]
+    pairs = {frozenset((row[source], row[target])) for row in rows}
+    node_count = len(frozenset().union(*pairs))
+    for column, name in enumerate(header) if 2 < len(pairs) == node_count * (node_count - 1) // 2 else ():
+        if column not in (source, target) and {_IS_LINKED.get(row[column].lower()) for row in rows} == {True, False}:
+            return name or str(column + 1)
+    return ""
 
 
 def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], choices: Choices) -> None:

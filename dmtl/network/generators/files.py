@@ -89,13 +89,38 @@ class File(GraphGenerator):
         n = len(graph)
         if self.graph_file:
             graph.graph["as_read"] = _describe_graph(self.path, graph, raw_graph.graph.get("doubt", ""))
-        if self.weighted and (column := raw_graph.graph.get("unused_column")):
-            graph.graph["unused_column"] = column
+            graph.graph["file_warnings"] = self._list_warnings(raw_graph.graph)
         if ranks not in (None, n):
             raise ConfigError(
                 f"'file:{self.path}' has {n} nodes, got {ranks} ranks. Give --ranks {n} or another graph."
             )
         return graph
+
+    def _list_warnings(self, findings: Mapping[str, Any]) -> list[str]:
+        """Return the warnings on the ``findings`` that the reader of a table has stored in its graph."""
+        warnings = []
+        if findings.get("may_have_header"):
+            warnings.append(
+                f"the first line of {self.path!r} is read as the link 0 - 1, but pandas writes such a header. If it is "
+                "one, give file:PATH,header=true; otherwise give file:PATH,header=false."
+            )
+        if cell := findings.get("misread_cell"):
+            warnings.append(
+                f"{self.path!r} is read as a list of links, but looks like a matrix with the entry {cell[:60]!r}. "
+                "Write a number there, or give file:PATH,form=links."
+            )
+        elif column := findings.get("truth_column"):
+            warnings.append(
+                f"{self.path!r} lists all pairs of nodes and its column {column[:60]!r} is not used, so the graph is "
+                "complete. If that column says which pairs are links, keep only their rows; otherwise delete it."
+            )
+        elif self.weighted and (column := findings.get("unused_column")):
+            warnings.append(
+                f"the column {column[:60]!r} of the graph's file is not used, so all links couple their tasks equally. "
+                "If its numbers are the strengths of the coupling, call it weight; otherwise give "
+                "file:PATH,weighted=false."
+            )
+        return warnings
 
 
 def _describe_graph(path: str, graph: Any, caveat: str) -> str:
@@ -267,7 +292,13 @@ def _from_json(source: str, text: str, choices: Choices) -> Any:
         for link in data["edges" if "edges" in data else "links"]
     ]
     graph = nx.node_link_graph(data | {"edges": links}, edges="edges")
-    for key in ("aliases", "unused_column"):  # These are set by the readers alone.
+    for key in (
+        "aliases",
+        "may_have_header",
+        "misread_cell",
+        "truth_column",
+        "unused_column",
+    ):  # These are set by the readers alone.
         graph.graph.pop(key, None)
     if choices.strict:
         node_ids = [repr(node.get("id", number)) for number, node in enumerate(data["nodes"])]
