@@ -54,6 +54,7 @@ class Request(NamedTuple):
     along: str = ""
     width: int = 0
     labels: Sequence[str] = ()
+    no_baseline: bool = False
 
     def read_labels(self, names: Collection[str]) -> dict[str, str]:
         """Return the label of each of the ``names``, which is the name itself unless ``--label NAME=LABEL`` is given.

@@ -106,6 +106,8 @@ def print_report(
             for run, summary in zip(runs, summaries, strict=True):
                 value = _average_metric(run, summary, request.metric)
                 print(f"  {summary.name}: {'not recorded' if value is None else format_significant(value)}")
+            if request.metric.startswith("worst_"):
+                print_notice("the column 'worst' has the error of the worst honest rank; a study takes --worst rank.")
         for run in runs:
             if text := describe_time_shares(run.folder):
                 print(f"\n{run.folder}: {text}")
@@ -115,6 +117,8 @@ def print_report(
     folder = Path(out) if out else runs[0].folder
     names = [summary.name for summary in summaries]
     sources = _arrange_lines(runs, names, request)
+    for source in sources if request.no_baseline else ():
+        source.alone = {}
     if has_plot:
         request.write(sources, folder)
     if html or (out and not request.plots):

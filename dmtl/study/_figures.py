@@ -35,6 +35,7 @@ from dmtl.results.report._canvas import (
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.formatting import format_number, shorten_name
 from dmtl.results.report.lettering import escape_label
+from dmtl.study._comparison import Note
 from dmtl.study._heat_map import HEAT_MAP_KEY, draw_heat_map, needs_heat_map
 from dmtl.study._results import Result
 from dmtl.study.statistics import (
@@ -60,7 +61,14 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["choose_width", "compose_caption", "has_common_unit", "make_figure", "write_table_figure"]
+__all__ = [
+    "choose_width",
+    "compose_caption",
+    "has_common_unit",
+    "make_figure",
+    "prepare_for_figure",
+    "write_table_figure",
+]
 
 _MARKERS = "osD^vPX"
 """Seven markers and eight colours give 56 distinct lines, and consecutive lines also differ in greyscale."""
@@ -73,6 +81,22 @@ _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
 _CEILING_FACTOR = 100
 """An error that exceeds a typical one by more than this factor is off the scale, since it would flatten other lines."""
+_RATIO_NOTE = Note(
+    "Learning alone differs between cells, so the figure's ratios to it can reverse their order. With --no-baseline, "
+    "in Python baseline=False, the figure shows the table's values."
+)
+
+
+def prepare_for_figure(table: Table, has_baseline: bool) -> Table:
+    """Return a table that is drawn without ratios unless ``has_baseline``, or with a note if their divisors differ."""
+    if not has_baseline:
+        return _convert_cells(table, False)
+    if _has_ratios(table) and not (can_rank_over_data_sets(table) or needs_heat_map(table)):
+        for part in table.parts.values() or [table]:
+            baselines = [cell.alone for (row, _), cell in part.cells.items() if cell.alone > 0 and not is_alone(row)]
+            if baselines and max(baselines) > 1.001 * min(baselines):
+                return table._replace(notes=[*table.notes, _RATIO_NOTE])
+    return table
 
 
 def write_table_figure(

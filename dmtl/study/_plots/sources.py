@@ -6,7 +6,8 @@ Theory of operation
 -------------------
 No rank knows the objective, and no folder has the models of past rounds. But a run gives the same models whenever it is
 repeated, so a figure that needs more than was stored repeats the run in this process. The repetition counts only if it
-reproduces the stored losses. It runs no user code that the settings name.
+reproduces the stored losses. It runs no user code that the settings name, so a study records the disagreement of such
+runs while it computes them.
 """
 
 from __future__ import annotations
@@ -101,7 +102,9 @@ class Source:
                 with guard_imports(refuse_code), np.errstate(all="ignore"):
                     new_course = self._repeat_run(metric if is_missing else "")
             except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
-                raise ConfigError(str(error).rstrip(".")) from error
+                is_outdated = self.home and metric == "disagreement" and isinstance(error, NotImplementedError)
+                advice = "; repeat the study with another --out, which records it" if is_outdated else ""
+                raise ConfigError(str(error).rstrip(".") + advice) from error
             if self.home and not (self.home[0] / CURVES_FOLDER).is_symlink():
                 with suppress(ResultsError):  # The folder might not be writable.
                     new_course.write(*self.home)
