@@ -32,7 +32,12 @@ _COMMON_OPTIONS = (
     *("byzantine", "attack", "screen", "link", "rounds", "out", "overwrite", "seed"),
 )
 """The options of an experiment that ``--help`` shows."""
+_TRAINING_ADVICE = (
+    "Momentum is a setting of the method, and the batch size is one of the loss, as in "
+    "--algorithm diffusion:momentum=0.9 --loss least-squares:batch=32."
+)
 _NEAR_MISSES = {
+    **dict.fromkeys(("--batch", "--momentum"), ("--data", _TRAINING_ADVICE)),
     "--async": ("--transport", "Give --transport async under mpirun, or else --transport simulated-async."),
     "--plot": ("--data", "Draw the results afterwards, by 'dmtl report FOLDER --plot convergence'."),
     "--site": ("--target", "Give the column that names each row's site as --task COLUMN."),

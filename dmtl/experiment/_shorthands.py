@@ -12,7 +12,7 @@ from typing import Any
 
 from dmtl._inputs.advice import join_names
 from dmtl._inputs.text import parse_names
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.experiment.options import SYNONYMS, format_option
 
 _COLUMN_OPTIONS = {
@@ -59,6 +59,15 @@ def replace_option_synonyms(arguments: Sequence[str], valid_options: Collection[
             if {"--target", "--loss"} <= {*flags} or not can_be_loss_name(value):
                 new_arguments[index] = argument.replace(flag, "--task-column", 1)
     return new_arguments
+
+
+def make_unknown_setting_error(key: str, allowed_keys: Iterable[str], advice: str = "") -> ConfigError:
+    """Return the error for a key that is no setting of a run. It names the component that has such a setting."""
+    if key in ("batch", "batch_size"):
+        return ConfigError(f'unknown setting {key!r}. The loss has it, as in loss="least-squares:batch=32".')
+    if key == "momentum":
+        return ConfigError(f'unknown setting {key!r}. The method has it, as in algorithm="diffusion:momentum=0.9".')
+    return make_unknown_name_error("setting", key, allowed_keys, advice)
 
 
 def can_be_loss_name(text: str) -> bool:

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from dmtl.core.errors import ConfigError, make_unknown_name_error
-from dmtl.experiment._shorthands import SHORTHANDS
+from dmtl.core.errors import ConfigError
+from dmtl.experiment._shorthands import SHORTHANDS, make_unknown_setting_error
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import list_component_names, look_up_alias
 from dmtl.experiment.settings import CONFIG, VARIED, Entry, Resolution, describe_override, list_entries, read_spec
@@ -85,7 +85,7 @@ def _list_cell_entries(study: Study, labels: Mapping[str, Any]) -> list[Entry]:
         key = entry.path[0] if entry.is_assignment else entry.key
         if key not in allowed_keys and not (key == "config" and word and entry.priority > CONFIG):
             example = " A component's setting varies with its name: partition=dirichlet:alpha=0.1,dirichlet:alpha=1."
-            raise make_unknown_name_error("setting", key, allowed_keys, example * (key in labels))
+            raise make_unknown_setting_error(key, allowed_keys, example * (key in labels))
         entries.append(entry._replace(value=None) if word == NONE and key in _OPTIONAL_SETTINGS else entry)
     options = {entry.key: entry for entry in entries if not entry.is_assignment}
     if (stated := options.get("algorithm")) and isinstance(stated.value, str):

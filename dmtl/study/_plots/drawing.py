@@ -143,6 +143,8 @@ def _get_course(source: Source, kind: str, metric: str) -> Course:
     course = source.get_course("" if kind in _LEARNED_PLOTS else metric or "loss")
     if kind not in _LEARNED_PLOTS:
         names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
+        if source.losses and any(course.curves.get("bytes", ())) and "disagreement" not in course.curves:
+            names.append("disagreement")  # Repeating the run gives it.
         if metric != "gap" and (metric or "loss") not in names:
             raise ConfigError(f"it has no {metric or 'loss'!r}, only {', '.join(names) or 'its start'}")
     elif not any(getattr(member, _LEARNED_PLOTS[kind].field) for member in course.members):
