@@ -41,6 +41,7 @@ from dmtl.experiment._checked_run import copy_plan, get_decision_log
 from dmtl.experiment._stored_code import has_import_path
 from dmtl.experiment.config import Config, get_true_format, parse_config, to_toml
 from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.experiment.stages.network import get_file_warnings
 from dmtl.formats.table import FIRST_FORMAT_WITH_ANY_NETWORK, FIRST_FORMAT_WITH_TRUE_SCALES
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results._submission import EXPERIMENT_VARIABLE, check_experiment, find_stored_job, hash_experiment
@@ -238,6 +239,8 @@ def _build_resuming_script(
     if job.array:
         raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
     _check_time_limit(scheduler, job)
+    for warning in get_file_warnings(run_plan.topology.given):
+        print_notice(warning, warning=True)
     job = _request_memory(job, run_plan)
     config = run_plan.config
     comments = [

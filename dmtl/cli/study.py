@@ -231,6 +231,7 @@ def report_study(
     plots: Sequence[str] = (),
     along: str = "",
     labels: Sequence[str] = (),
+    no_baseline: bool = False,
 ) -> None:
     """Print the table of a study's results, and draw it into the file ``figure`` if one is given.
 
@@ -238,7 +239,7 @@ def report_study(
     ``dmtl report``.
     """
     path = Path(folder)
-    grid = read_grid(path)
+    grid = read_grid(path)._replace(has_baseline=False) if no_baseline else read_grid(path)
     format_version = read_format(path)
     runs = read_stored_runs(path)
     request = Request(plots, figure, metric, along, width, labels)

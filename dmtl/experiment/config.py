@@ -11,8 +11,9 @@ from typing import Any, Literal, TypeVar
 
 import msgspec
 
-from dmtl.core.errors import ConfigError, make_unknown_name_error
+from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.byzantine_count import is_task_name
+from dmtl.experiment._shorthands import make_unknown_setting_error
 from dmtl.experiment._translation import translate_components
 from dmtl.experiment.settings import (
     DEFAULTS,
@@ -469,7 +470,7 @@ def parse_config(raw: Mapping[str, Any]) -> Config:
         settings = mark_stated(settings, settings)
     for key in settings:
         if key not in Config.__struct_fields__:
-            raise make_unknown_name_error("setting", key, Config.__struct_fields__)
+            raise make_unknown_setting_error(key, Config.__struct_fields__)
     if isinstance(scale := settings.get("standardise"), bool):
         settings["standardise"] = "own" if scale else "none"  # A stored run may hold a boolean.
     if isinstance(twin := settings.get("twin"), str) and twin != "silent":

@@ -90,7 +90,7 @@ _RATIO_NOTE = Note(
 def prepare_for_figure(table: Table, has_baseline: bool) -> Table:
     """Return a table that is drawn without ratios unless ``has_baseline``, or with a note if their divisors differ."""
     if not has_baseline:
-        return _convert_cells(table, False)
+        return table._replace(allows_ratios=False)
     if _has_ratios(table) and not (can_rank_over_data_sets(table) or needs_heat_map(table)):
         for part in table.parts.values() or [table]:
             baselines = [cell.alone for (row, _), cell in part.cells.items() if cell.alone > 0 and not is_alone(row)]
@@ -142,7 +142,7 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
 def _has_ratios(table: Table) -> bool:
     """Return whether every cell with a finite mean has a positive baseline on each seed, and no negative value."""
     cells = [cell for (row, _), cell in table.cells.items() if np.isfinite(cell.mean) and not is_alone(row)]
-    return bool(cells) and all(
+    return bool(table.allows_ratios and cells) and all(
         cell.alone > 0 and all(value >= 0 and alone > 0 for value, alone in cell.average_pairs().T) for cell in cells
     )
 

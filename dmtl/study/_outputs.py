@@ -26,7 +26,7 @@ from dmtl.results.earlier.corrections import CORRECTED_RUN
 from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.study._cells import THREATS, split_method_and_screen
 from dmtl.study._comparison import Note, list_replacements
-from dmtl.study._figures import choose_width, write_table_figure
+from dmtl.study._figures import choose_width, prepare_for_figure, write_table_figure
 from dmtl.study._former_stars import restore_former_stars
 from dmtl.study._results import UNPERSONALISED_PREFIX, Grid, Ranks, Result, read_format
 from dmtl.study.runs import Done
@@ -118,7 +118,7 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
     notes = [Note(text, is_essential=False) for text in grid.notes]
     if grid.corrections:
         notes.append(Note(f"An earlier release began this study. {_CORRECTED_STUDY}"))
-    table = table._replace(notes=[*notes, *table.notes])
+    table = prepare_for_figure(table._replace(notes=[*notes, *table.notes]), grid.has_baseline)
     if is_condensed:
         table = _condense_attacks(table, layout._replace(rows=table.layout.rows), grid, results)
     if grid.has_suite and table.layout.worst == "attack":

@@ -18,6 +18,7 @@ from dmtl._inputs.kinds import Kind
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
+from dmtl.experiment.stages.network import get_file_warnings
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
@@ -174,6 +175,8 @@ def plan_study(
     corrections = _collect_corrections(runs.values()) if format_version < FORMAT else []
     cell_digests = hash_cells(study, read_options, mpi)
     grid = Grid(grid_values, labels_by_run, references, runs, asked, notes, cell_digests, corrections, study.has_suite)
+    if not any(parse_config(raw_config).baseline for labels, raw_config in cells if not labels["seed"]):
+        grid = grid._replace(has_baseline=False)
     return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
 
 
@@ -266,6 +269,7 @@ def try_plan(raw_config: Mapping[str, Any], inferences: list[str]) -> tuple[Conf
     except CompatibilityError as error:
         return None, str(error)
     inferences += [sentence for sentence in run_plan.inferences if not sentence.startswith("the screen ")]
+    inferences += get_file_warnings(run_plan.topology.given)
     return run_plan.config, ""
 
 

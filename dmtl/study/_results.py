@@ -115,6 +115,8 @@ class Grid(NamedTuple):
     """Sentences on those corrections since the study's format that affect any of its runs."""
     has_suite: bool = False
     """Whether the attacks include the suite 'standard', so that the table shows and names the worst."""
+    has_baseline: bool = True
+    """Whether the figure may show ratios to learning alone."""
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
         """Return the grid with each value of a varied setting replaced by its entry in ``labels``."""

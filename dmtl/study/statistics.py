@@ -180,6 +180,8 @@ class Table(NamedTuple):
     """If only graphs compete, the table that programs read, which lists the method and the baseline for each graph."""
     names_worst: bool = False
     """Whether each cell prints its worst attack."""
+    allows_ratios: bool = True
+    """Whether its figure may show ratios to learning alone."""
     by_attack: Table | None = None
     """The table with a column for each attack, which is drawn in place of this one."""
     is_narrowed: bool = False
@@ -511,6 +513,8 @@ def _check_metric(results: Sequence[Result], metric: str, must_be_common: bool) 
         label = ", ".join(f"{name}={value}" for name, value in run.settings.items())
         is_unstored = metric == AUC and not run.graph
         remedy = " An earlier release stored no AUC, so repeat the study with another --out." * is_unstored
+        if metric.startswith("worst_"):
+            remedy += f" For the worst honest rank, give --metric {metric.removeprefix('worst_')} --worst rank."
         remedy += " With --columns data, each data set has its own metric." * (
             must_be_common and "data" in run.settings
         )

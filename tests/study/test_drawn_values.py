@@ -53,10 +53,10 @@ def test_without_a_baseline_the_figure_has_the_values_of_the_table(methods):
     ratios, values = (package.run_study(over, baseline=baseline, **JOB) for baseline in (True, False))
     assert "--no-baseline" in str(ratios)
     assert "--no-baseline" not in str(values)
-    means = values.summary()["mean"]
-    assert list_points(values.plot()) == sorted(means) != list_points(ratios.plot())
-    assert means.tolist() == ratios.summary()["mean"].tolist()[:4]
-    assert not any(name.startswith("alone_") for name in values.runs)
+    means = {*values.summary()["mean"][:4]}
+    assert means <= {*list_points(values.plot())}
+    assert means.isdisjoint(list_points(ratios.plot()))
+    pd.testing.assert_frame_equal(values.summary(), ratios.summary())
 
 
 def test_cells_with_one_baseline_get_no_note():
@@ -75,11 +75,10 @@ def test_a_report_without_the_baseline_equals_a_study_without_it(monkeypatch):
     assert "ratio" in figures[-1].axes[0].get_xlabel()
     reported = dmtl("report", "study", "--no-baseline", "--format=csv", "--figure=values.svg")
     assert "ratio" not in figures[-1].axes[0].get_xlabel()
-    assert "alone" not in Path("values.txt").read_text() + reported.stdout
-    assert "lacks" not in reported.stderr
-    assert "8 runs, 8 of them done" in dmtl("study", *SWEEP, "--no-baseline").stderr
+    assert "--no-baseline" not in Path("values.txt").read_text()
+    assert "alone_mean" in reported.stdout
+    assert "12 runs, 12 of them done" in dmtl("study", *SWEEP, "--no-baseline").stderr
     assert call("report", "study", "--format=csv").replace("Options: baseline=false. ", "") == reported.stdout
-    assert reported.stdout.startswith("data,screen,rounds,")
 
 
 def test_the_curves_of_a_run_can_leave_out_the_baseline():

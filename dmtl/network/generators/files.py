@@ -292,13 +292,8 @@ def _from_json(source: str, text: str, choices: Choices) -> Any:
         for link in data["edges" if "edges" in data else "links"]
     ]
     graph = nx.node_link_graph(data | {"edges": links}, edges="edges")
-    for key in (
-        "aliases",
-        "may_have_header",
-        "misread_cell",
-        "truth_column",
-        "unused_column",
-    ):  # These are set by the readers alone.
+    # These are set by the readers alone.
+    for key in ("aliases", "may_have_header", "misread_cell", "truth_column", "unused_column"):
         graph.graph.pop(key, None)
     if choices.strict:
         node_ids = [repr(node.get("id", number)) for number, node in enumerate(data["nodes"])]

@@ -17,6 +17,7 @@ from dmtl.core.errors import DmtlError
 from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.core.node import NodeState
 from dmtl.core.types import Algorithm, Mat, Vec
+from dmtl.experiment._stored_code import list_import_paths
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
 from dmtl.experiment.user_code import guard_imports
@@ -143,6 +144,9 @@ class CourseLog(Observer):
         self._pending_models = defaultdict[int, dict[int, Vec]](dict)
         self._trust_by_rank: dict[int, Mapping[str, Any]] = {}
         self._has_members = plan.topology.size <= MAX_DRAWN_RANKS and not plan.config.seed
+        # A report runs no code of the user's, and so cannot repeat such a run to measure its disagreement.
+        has_own_code = bool(list_import_paths(msgspec.to_builtins(plan.config)))
+        self._disagreement = DisagreementLog(plan) if has_own_code else None
         self.objectives: dict[int, float] = {}
         """The objective of each round in which all honest ranks were evaluated."""
         self._newest_states: dict[int, tuple[Sequence[NodeState], int]] = {}
@@ -160,6 +164,8 @@ class CourseLog(Observer):
         In a run with the seed 0 and few enough ranks to be drawn, also record each rank's trust and cluster.
         """
         self.last_evaluation = evaluation
+        if self._disagreement:
+            self._disagreement.on_evaluation(evaluation)
         round = evaluation.round
         states = evaluation.states if isinstance(evaluation.states, States) else [*evaluation.states]
         method = evaluation.nodes[0].algorithm
@@ -191,6 +197,10 @@ class CourseLog(Observer):
             for rows in self._rows.values()
         ]
         course = Course(_average_ranks(tables), topology=dict(config.topology))
+        if self._disagreement and course.curves:
+            course.curves["disagreement"] = [
+                self._disagreement.average(round or 0) for round in course.curves["rounds"]
+            ]
         node_names = name_nodes(plan.topology.given)
         for rank in range(plan.topology.size) if self._has_members else ():
             sources = [*map(int, plan.topology.sources(rank))]
