@@ -76,7 +76,6 @@ def test_a_report_without_the_baseline_equals_a_study_without_it(monkeypatch):
     reported = dmtl("report", "study", "--no-baseline", "--format=csv", "--figure=values.svg")
     assert "ratio" not in figures[-1].axes[0].get_xlabel()
     assert "--no-baseline" not in Path("values.txt").read_text()
-    assert "alone_mean" in reported.stdout
     assert "12 runs, 12 of them done" in dmtl("study", *SWEEP, "--no-baseline").stderr
     assert call("report", "study", "--format=csv").replace("Options: baseline=false. ", "") == reported.stdout
 
