@@ -185,8 +185,8 @@ class Peer:
         ConfigError
             If `model` is not a model, or its names, shapes or kind differ from those of the other ranks.
         DivergedError
-            If the model is not finite, or 64 gradients in a row. The loop must skip the step of such a gradient, as
-            ``GradScaler`` does, whose ``unscale_`` goes before this call.
+            If the model is not finite, or 64 gradients in a row here and at most neighbours. A site that fails alone
+            warns. Skip the step of such a gradient, as ``GradScaler`` does, whose ``unscale_`` goes before this call.
 
         Examples
         --------

@@ -190,14 +190,14 @@ DIVERGING = """
 import sys, numpy as np, dmtl
 peer = dmtl.join(out=sys.argv[1])
 for step in range(5):
-    peer.average(np.full(2, np.nan if step > 1 and peer.rank else 1.0), kind="gradient")
+    peer.average(np.full(2, np.nan if step > 1 else 1.0), kind="gradient")
 """
 
 
 def test_a_script_that_ends_diverged_without_closing_its_peer_fails(mpirun, tmp_path):
     done = mpirun(2, "-c", DIVERGING, str(tmp_path / "run"))
     assert done.returncode
-    assert "the last 3 gradients of rank 1 are not finite" in done.stderr
+    assert "the last 3 gradients of rank" in done.stderr
 
 
 def fit_own_half(estimator, tables, y):

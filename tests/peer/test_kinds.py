@@ -156,14 +156,14 @@ def test_gradients_that_stay_not_finite_end_the_job(runs, count):
     def train():
         with dmtl.join() as peer:
             for value in np.repeat([np.nan, 1.0] * 2, [*runs, 0, 0][:4]):
-                peer.average(np.full(2, value if peer.rank else 1.0), kind="gradient")
+                peer.average(np.full(2, value), kind="gradient")
 
     if count:
-        with pytest.raises(dmtl.DivergedError, match=f"last {count} gradients of rank 1 .* Lower the step size"):
+        with pytest.raises(dmtl.DivergedError, match=f"last {count} gradients of rank . .* Lower the step size"):
             record_warnings(train, ranks=2)
     else:
         text = record_warnings(train, ranks=2)
-        assert text.count("leaves out a gradient") == 1
+        assert text.count("leaves out a gradient") == 2
         assert "unscale_" not in text
 
 

@@ -35,8 +35,8 @@ CHUNK_LENGTH = 2**19 - 1
 MAX_KEYS = 32
 PAUSE_KEY = 2**32 - 1
 """A key that belongs to no group, with which an idle rank announces that it will train again."""
-_FIXED_FIELDS = Struct("<HHId")
-"""The layout of a header's turn, number of eager messages, key and weight. The served keys follow these fields."""
+_FIXED_FIELDS = Struct("<HHId?")
+"""The layout of a header's turn, number of eager messages, key, weight and overflow. The served keys follow them."""
 
 
 class Header(NamedTuple):
@@ -50,6 +50,8 @@ class Header(NamedTuple):
     """The rank's site weight, or 0 if it states none."""
     eager_messages: int = 0
     """The number of messages of the requested group that directly follow the header."""
+    has_overflow: bool = False
+    """Whether the rank says that its gradient for the requested group is not finite."""
 
 
 class Handshake:
@@ -103,7 +105,7 @@ class Handshake:
 
     def _send_header(self, own_header: Header, ranks: Sequence[int]) -> None:
         fixed_bytes = _FIXED_FIELDS.pack(
-            self.turn & 0xFFFF, own_header.eager_messages, own_header.key, own_header.weight
+            self.turn & 0xFFFF, own_header.eager_messages, own_header.key, own_header.weight, own_header.has_overflow
         )
         key_bytes = pack(f"<{len(own_header.served_keys)}I", *own_header.served_keys)
         self.wire.post(ranks, np.frombuffer(fixed_bytes + key_bytes, np.uint8))
@@ -115,13 +117,15 @@ class Handshake:
         for rank in ranks:
             if rank not in lengths:
                 continue
-            turn, eager_messages, key, weight = _FIXED_FIELDS.unpack_from(self._buffers[rank].data)
+            turn, eager_messages, key, weight, has_overflow = _FIXED_FIELDS.unpack_from(self._buffers[rank].data)
             key_count, extra_bytes = divmod(lengths[rank] - _FIXED_FIELDS.size, 4)
             if key_count < 0 or extra_bytes or turn != self.turn & 0xFFFF:
                 self.wire.give_up(rank, "sends a malformed header")
             else:
                 served_keys = unpack_from(f"<{key_count}I", self._buffers[rank].data, _FIXED_FIELDS.size)
-                headers[rank] = Header(key, served_keys, weight if 0 < weight < inf else 0.0, eager_messages)
+                headers[rank] = Header(
+                    key, served_keys, weight if 0 < weight < inf else 0.0, eager_messages, has_overflow
+                )
         return headers
 
 

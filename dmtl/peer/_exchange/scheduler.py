@@ -66,6 +66,8 @@ class SharedTensors(ABC):
     """Whether an exchange of the group adds to ``Peer.averages``."""
     essential = False
     """Whether it is an error if most neighbours have ended without this group."""
+    is_finite = True
+    """False if the loop has passed a gradient that is not finite, which a request announces."""
     fingerprints: tuple[int, ...] = ()
     """At most one hash, which a request lists among its served keys, so that neighbours compare it without a turn."""
     advice = "Give all ranks the same names and shapes, or name the layers that differ in private=."
@@ -256,7 +258,8 @@ class ExchangeScheduler:
         }
         if group:
             groups_by_key[group.key] = group
-            own_header = Header(group.key, (*groups_by_key, *group.fingerprints), group.weight)
+            served_keys = (*groups_by_key, *group.fingerprints)
+            own_header = Header(group.key, served_keys, group.weight, has_overflow=not group.is_finite)
         else:
             own_header = Header(
                 0, tuple(groups_by_key), max((candidate.weight for candidate in groups_by_key.values()), default=0.0)

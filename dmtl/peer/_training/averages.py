@@ -168,7 +168,7 @@ class ModelAverager:
                     self._set_first_hash(weight, 0)
 
     def check_finite(self) -> None:
-        """Raise DivergedError if a loop that averages gradients ends with a model that is not finite."""
+        """Raise DivergedError, or warn of a lone fault, if a loop that averages gradients ends with a broken model."""
         if any(isinstance(group, SummedGradients) and group.has_raised for group in self._scheduler.groups):
             return  # The loop has caught that error.
         for module_group in self._modules.values():

@@ -7,6 +7,10 @@ SGD is its first value minus the step size times the sum of all results so far. 
 new gradient, as if it were a model, and returns how far the sum has moved. Whatever a screen clips or a link loses in
 one round remains as a difference between the sums, which later rounds make up for.
 
+Gradients that are not finite end the job only if most neighbours report them too, so a minority can neither cause nor
+prevent that. A synchronous rank reports one in its header. An asynchronous rank has no header, and skips the round with
+a message whose bits are all set, which is invalid.
+
 A metric is the exact average of the weighted values over that of the weights. A missing message counts as NaN, which
 spreads to all ranks. For such entries they take the mean of the first messages, which are their neighbours' own values.
 """
@@ -15,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import inf, prod
-from typing import Any, Literal
+from typing import Any, Literal, cast
 from weakref import ref
 
 import numpy as np
@@ -23,7 +27,7 @@ import numpy as np
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.core._needs import Content
 from dmtl.core.errors import STEP_SIZE_ADVICE, ConfigError, DivergedError
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Exchange, Mat, Outbox, Vec
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, make_vector_access
 from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.records import MessageStatistics
@@ -40,8 +44,12 @@ _NOT_THE_MEAN = "a metric is a neighbourhood's value, not the mean over all site
 _SITES_LEFT_OUT = "a metric leaves out sites that have finished or are waiting. Average it equally often on all ranks."
 _MISSED_STEPS = "rank {} has missed steps, and kind='gradient' needs equally many on all ranks. Use peer.optimizer."
 _OVERFLOW = "rank {} leaves out a gradient that is not finite, and must skip this step. See help(peer.average)."
+_FAILS_ALONE = (
+    "rank {} has stopped learning: its gradients are not finite, unlike those of most neighbours. Check its model "
+    "before you use it, and look for missing or huge values in its data."
+)
 _MAX_OVERFLOWS = 64
-"""So many gradients in a row that are not finite end the job. GradScaler begins at 2**16, and halves that for each."""
+"""So many gradients in a row that are not finite are a fault. GradScaler begins at 2**16, and halves that for each."""
 _OTHER_WEIGHTS = (
     "rank {} began to train a layer from other weights than a neighbour, and averaged gradients keep that difference. "
     "Call peer.agree(model) on all ranks when you add or unfreeze it, or seed it alike, or give join start='own'."
@@ -132,10 +140,12 @@ class Metrics(AveragedArrays):
 class SummedGradients(AveragedArrays):
     """Gradients or updates, which are replaced by the change of their screened running sum."""
 
-    is_finite = True
-    """Whether the loop's gradient is finite. Otherwise it adds nothing to the sum, and stays as it is."""
     has_raised = False
     _overflow_count = 0
+    _common_overflow_count = 0
+    """How many of the latest overflows in a row most neighbours had too."""
+    _fails_alone = False
+    """Whether most neighbours had a finite gradient at this rank's latest overflow."""
 
     def __init__(
         self, scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], tensors: FlatTensors, kind: str
@@ -144,6 +154,8 @@ class SummedGradients(AveragedArrays):
         self._sum: Vec = np.zeros(tensors.size, tensors.dtype)
         self._returned_sum: Vec = self._sum
         """The sum (d,) of the results that the loop has got. It may be the same array."""
+        self._overflows: dict[int, bool] = {}
+        """Whether each neighbour has reported an overflow with its latest gradient."""
 
     def state_dict(self) -> dict[str, Any]:
         """Return the running sum, and the part of it that the loop has got if that differs."""
@@ -156,32 +168,68 @@ class SummedGradients(AveragedArrays):
         self._returned_sum = saved_state.get("returned", self._sum)
 
     def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
-        """Average the sum with the loop's gradient, if that is finite."""
+        """Average the sum with the loop's gradient. One that is not finite adds nothing, and stays as it is."""
         if self.scheduler.rounds_behind:
             self._warn(_MISSED_STEPS)
-        self._overflow_count = 0 if self.is_finite else self._overflow_count + 1
-        self.check_overflows(_MAX_OVERFLOWS)
+        has_news = True
         if self.is_finite or not self.scheduler.connection:
-            return super().exchange(edges)
-        if self.snapshot is not None:
-            self.snapshot[...] = 0
-            self.snapshot = None
-        return self.serve(edges, _OVERFLOW)
+            channel = super().exchange(edges)
+        else:
+            if self.snapshot is not None:
+                self.snapshot[...] = 0
+                self.snapshot = None
+            self._warn(_OVERFLOW)
+            channel = self.scheduler.get_channel(self)
+            if edges or channel.node.attack:
+                self.serve(edges, _OVERFLOW)
+            else:
+                has_news = self._swap_overflows(channel)
+        headers = edges.headers if edges else {}
+        self._overflows |= {rank: header.has_overflow for rank, header in headers.items() if header.key == self.key}
+        self._count_overflows(has_news)
+        self.check_overflows(_MAX_OVERFLOWS)
+        return channel
+
+    def _swap_overflows(self, channel: TensorChannel) -> bool:
+        """Report an overflow to asynchronous neighbours, and note theirs; return whether one of these is new."""
+        assert self.scheduler.connection is not None
+        transport = cast(Exchange, self.scheduler.connection.wire)
+        (count, length), dtype = channel.node.message_format
+        transport.send(Outbox(tuple(np.full((count, length * dtype.itemsize), 0xFF, np.uint8).view(dtype))))
+        inbox = transport.receive()
+        are_overflows = (inbox.messages.view(np.uint8) == 0xFF).all(axis=(1, 2))
+        self._overflows = dict(zip(channel.view.sources, are_overflows.tolist(), strict=True))
+        return bool((are_overflows & (inbox.age == 0)).any())
+
+    def _count_overflows(self, has_news: bool) -> None:
+        """Count the latest gradient if it is not finite. Without ``has_news``, the neighbours' reports are old ones."""
+        if self.is_finite:
+            self._overflow_count = self._common_overflow_count = 0
+            return
+        reports = [
+            self._overflows.get(rank, False) for rank in {*self.scheduler.backend.neighbours} - self.scheduler.lost
+        ]
+        self._fails_alone = bool(reports) and 2 * sum(reports) <= len(reports)
+        self._overflow_count += 1
+        self._common_overflow_count = 0 if self._fails_alone else self._common_overflow_count + has_news
 
     def check_overflows(self, limit: float) -> None:
-        """Raise DivergedError if at least ``limit`` of the latest gradients in a row were not finite."""
-        if self._overflow_count >= limit:
-            self._raise(
+        """Report a failure if at least ``limit`` of the latest gradients in a row were not finite."""
+        if (self._overflow_count if self._fails_alone else self._common_overflow_count) >= limit:
+            self._report_failure(
                 f"last {self._overflow_count} gradients", " If bad batches cause that, leave them out of the data."
             )
 
     def check_weights(self, weights: Sequence[Any]) -> None:
-        """Raise DivergedError for a trainable weight that is NaN, or that is infinite like the last gradient."""
+        """Report a failure for a trainable weight that is NaN, or that is infinite like the last gradient."""
         trainable = (weight for weight in weights if weight.requires_grad)
         if any((weight.isnan() if self.is_finite else ~weight.isfinite()).any() for weight in trainable):
-            self._raise("weights")
+            self._report_failure("weights")
 
-    def _raise(self, subject: str, advice: str = "") -> None:
+    def _report_failure(self, subject: str, advice: str = "") -> None:
+        """Warn if this rank fails alone, and otherwise raise DivergedError."""
+        if self._fails_alone:
+            return self._warn(_FAILS_ALONE)
         self.has_raised = True
         rank = self.scheduler.backend.rank
         raise DivergedError(f"the {subject} of rank {rank} are not finite. {STEP_SIZE_ADVICE}{advice}")
