@@ -269,14 +269,15 @@ def train(name, loggers, saves):
             callbacks=[dmtl.lightning_callback(peer), *savers], enable_progress_bar=False, enable_model_summary=False,
         )
         batches = torch.utils.data.DataLoader(torch.ones(2, 1))
-        if not saves:
+        if name == "own" or (name == "evaluated" and peer.rank):
             trainer.validate(Line(), batches, verbose=False)
-            assert os.path.exists(os.path.join("logs/first/a", "rank-0001" * peer.rank, "metrics.csv"))
         trainer.fit(Line(), batches, batches, ckpt_path="last" if saves else None)
 
 os.chdir(sys.argv[1])
 warnings.simplefilter("always", UserWarning)
 train("named", [CSVLogger("logs", name, "a", flush_logs_every_n_steps=1) for name in ("first", "second")], False)
+train("own", CSVLogger("logs", f"site{rank}", "a"), False)
+train("evaluated", CSVLogger("logs", "evaluated", "a"), False)
 for name in ("started", "restarted"):
     train(name, CSVLogger("numbered", version=int(os.environ["SLURM_JOB_ID"])), True)
 """
@@ -294,6 +295,10 @@ def test_under_slurm_each_log_has_one_writer_and_a_numbered_restart_warns(mpirun
             assert [float(row["site"]) for row in rows if row["site"]] == [rank] * 4
             assert {float(row["validated_site"]) for row in rows if row["validated_site"]} == {rank}
     assert done.stderr.count("this training starts afresh") == 2
+    for folder in ("site0/a", "site1/a", "evaluated/a", "evaluated/a/rank-0001"):
+        rows = csv.DictReader((tmp_path / "logs" / folder / "metrics.csv").read_text().splitlines())
+        assert [float(row["site"]) for row in rows if row["site"]] == [int("1" in folder)] * 4
+    assert done.stderr.count("has evaluated into") == 1
 
 
 ACCELERATE = """

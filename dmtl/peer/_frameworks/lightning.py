@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import glob
 import os
 import sys
@@ -21,6 +22,7 @@ from dmtl.runtime.observers import issue_warnings
 __all__ = ["LightningEvents"]
 
 _RESUME = "To resume, pass that path, or give each rank its own version or dirpath."
+_MIXED_LOG = "rank {} has evaluated into {}, where sites may mix or erase their rows. Give each logger its own folder."
 _FILE_LOGGERS = ("CSVLogger", "TensorBoardLogger")
 
 
@@ -30,12 +32,11 @@ def _asks_for_last(trainer: Any) -> bool:
     return any(arguments.get("self") is trainer and arguments.get("ckpt_path") == "last" for arguments in calls)
 
 
-def _end_silence(trainer: Any) -> bool:
-    """Let this rank log, and return whether Lightning had silenced it, as it does unless SLURM_PROCID is 0."""
-    rank_zero_only = sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only
-    was_silent = rank_zero_only.rank != trainer.global_rank
-    rank_zero_only.rank = trainer.global_rank
-    return bool(was_silent)
+def _adopt_columns(writer: Any) -> None:
+    """Let a CSV logger's writer know the columns that other ranks have put into its file, on which it would fail."""
+    if hasattr(writer, "metrics_keys") and os.path.isfile(writer.metrics_file_path):
+        with open(writer.metrics_file_path, newline="") as file:
+            writer.metrics_keys = sorted({*writer.metrics_keys, *next(csv.reader(file), ())})
 
 
 class LightningEvents(SiteCallback):
@@ -43,12 +44,15 @@ class LightningEvents(SiteCallback):
 
     _saved: Mapping[str, Any] | None = None
     _resumed_step = 0
+    _has_evaluated = False
 
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
         """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
-        if stage != "fit":
+        # Lightning has read this rank from SLURM_PROCID, and silences the loggers of all ranks but 0.
+        sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only.rank = trainer.global_rank
+        if stage != "fit":  # Perhaps not all ranks evaluate, so they cannot compare their folders.
+            self._has_evaluated = True
             return
-        _end_silence(trainer)
         self._check_unused()
         refuse_ddp(self._peer.size)
         # The default logger takes the next free version number, and several ranks may take the same one.
@@ -74,14 +78,10 @@ class LightningEvents(SiteCallback):
         for logger, path in zip(trainer.loggers, paths, strict=True):
             if path and any(isinstance(others, list) and path in others for others in lower_paths):
                 self._move_to_subfolder(logger)
-
-    def on_test_start(self, trainer: Any, module: Any) -> None:
-        """Let a rank that evaluates before ``fit`` log into a subfolder. Others may not evaluate, so none is asked."""
-        if _end_silence(trainer):
-            for logger in trainer.loggers:
-                self._move_to_subfolder(logger)
-
-    on_validation_start = on_predict_start = on_test_start
+                if self._has_evaluated:
+                    issue_warnings([_MIXED_LOG.format(self._peer.rank, path)])
+            else:
+                _adopt_columns(getattr(logger, "_experiment", None))
 
     def _move_to_subfolder(self, logger: Any) -> None:
         """Let a logger of files write into a subfolder for this rank."""
