@@ -5,12 +5,16 @@ ADMM is then fastest if the proximal weight of a rank, which is rho times the de
 Real losses have many curvatures, and the flattest direction of their sum is unknown, because ranks share no Hessians.
 So h is only placed in a range. Its upper end follows from the mean eigenvalue m of a typical rank's Hessian, and its
 lower end is sqrt(m / L) times that, where L is the largest eigenvalue. The declared default moves no further than into
-this range. It stays as it is wherever the result could depend on it, as in screened or attacked runs. It rises only on
-standardised rows, because otherwise one column of large numbers can decide m, and the other columns would hardly move.
+this range. It stays as it is wherever the result could depend on it, as in screened or attacked runs.
+
+A larger rho slows the flattest direction down. So unless the run standardises the columns, it rises only if they have
+no flat direction: they are of similar size, and not nearly collinear. Tasks that are given as objects are measured
+together. Otherwise each rank measures its own rows, which tend to look flatter than all rows, and the majority decides.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import inf, sqrt
 
 import numpy as np
@@ -28,6 +32,7 @@ from dmtl.experiment.solvers import is_gradient_only
 from dmtl.experiment.specs import describe_as_spec
 from dmtl.experiment.stages.method import bind_and_wrap
 from dmtl.formats.table import FIRST_FORMAT_WITH_CHOSEN_RHO, FIRST_FORMAT_WITH_LIMITED_RHO
+from dmtl.tasks.linear import LinearTask, compute_second_moment, scale_rows
 
 __all__ = ["decide_rho"]
 
@@ -42,6 +47,10 @@ With a factor F between the two, they take at most F / 3 rounds, and at least sq
 """
 _RIDGE = 0.03
 """The curvature is measured at the local model with this further ridge, relative to L."""
+_MIN_EVENNESS = 0.2
+"""A direction is flat if the columns' second moment in it is below this share of the mean over all directions."""
+_MAX_COLUMNS = 1000
+"""More columns than this take too long to measure, and count as having a flat direction."""
 
 
 def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
@@ -67,10 +76,10 @@ def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     mean, largest = np.median(curvatures, axis=0)
     high = _MAX_CURVATURE * mean / sqrt(gap * (2 - gap)) / (2 if name == "dadmm" else degree)
     is_limited = get_true_format(plan.config) >= FIRST_FORMAT_WITH_LIMITED_RHO
-    may_rise = not (is_limited and (facts.tasks or plan.config.start_from or plan.config.standardise == "none"))
+    default = default or DEFAULT_RHO_SHARE * curvatures[:, 1].max()
     # A larger sigma shortens the primal steps of 'network-lasso'.
-    low = high * sqrt(mean / largest) if may_rise and name != "network-lasso" else 0
-    if low <= (default := default or DEFAULT_RHO_SHARE * curvatures[:, 1].max()) <= high:
+    low = high * sqrt(mean / largest) if name != "network-lasso" else 0
+    if low <= default <= high or (default < low and is_limited and not _may_rise(plan, facts)):
         return plan
     value = float(f"{np.clip(default, low, high):.2g}")  # The last digits differ between machines.
     reason = f"{name!r} takes {setting}={value:g} from the graph and the curvature of the losses."
@@ -100,6 +109,29 @@ def _is_exact(plan: Plan, facts: RunFacts) -> bool:
         is_gradient_only(config, facts.tasks),
     )
     return is_convex and not any(obstacles) and get_true_format(config) >= FIRST_FORMAT_WITH_CHOSEN_RHO
+
+
+def _may_rise(plan: Plan, facts: RunFacts) -> bool:
+    """Return whether the columns allow a rho above the default. It is collective."""
+    if facts.tasks:
+        return _has_even_columns(facts.tasks)
+    if plan.config.standardise != "none" and not plan.config.start_from:
+        return True
+    tasks = get_tasks(plan)
+    votes = tasks.allgather("even columns", lambda rank: [np.array([float(_has_even_columns([tasks.get(rank)]))])])
+    return bool(np.mean(np.vstack(votes) == 1) > 0.5)
+
+
+def _has_even_columns(tasks: Sequence[Task]) -> bool:
+    """Return whether the tasks' training rows together have no flat direction. The intercept's column counts too."""
+    parts = [task.parts.train for task in tasks if isinstance(task, LinearTask)]
+    widths = {part.x.shape[1] for part in parts}
+    if len(parts) < len(tasks) or len(widths) > 1 or max(widths) > _MAX_COLUMNS:
+        return False
+    eigenvalues = np.linalg.eigvalsh(sum(compute_second_moment(scale_rows(part)) for part in parts))
+    # In a sample of m rows and q columns, the flattest direction looks flatter by a factor of about 1 - q / m.
+    shrinkage = max(1 - max(widths) / sum(part.x.shape[0] for part in parts), 0.5)
+    return bool(eigenvalues[0] > _MIN_EVENNESS * shrinkage * eigenvalues.mean())
 
 
 def _estimate_curvatures(task: Task) -> Vec:

@@ -73,12 +73,54 @@ def test_a_short_run_keeps_the_declared_rho_also_when_it_is_resumed(method, data
     assert dmtl.plan(parse_config(tomllib.loads(to_toml(first.config)) | {"rounds": 500})).method == first.method
 
 
-def test_rho_rises_only_on_standardised_rows():
-    ring = {"topology": "ring", "ranks": 32}
-    assert plan_method(**ring).rho > 1 == plan_method(**ring, standardise="none").rho
-    assert dmtl.plan(parse_config(DENSE | ring), tasks=make_tasks(32)).method.rho == 1
+def plan_ring(folder, change_rows, rows=60, **settings):
+    """Return the plan of 24 ranks on a ring, whose three features are independent and standard until they change."""
+    x, y = np.split(np.random.default_rng(0).normal(size=(24 * rows, 4)), [3], axis=1)
+    np.savez(folder / "rows.npz", x=change_rows(x), y=y[:, 0], task=np.arange(len(x)) // rows)
+    data = {"data": str(folder / "rows.npz"), "task": "least-squares", "standardise": "none"}
+    return dmtl.plan(parse_config(DENSE | {"topology": "ring", "ranks": 24} | data | settings))
+
+
+def plan_objects(plan):
+    tasks = [plan.node(rank).task for rank in range(plan.topology.size)]
+    return dmtl.plan(parse_config({"topology": "ring", "algorithm": "pdmm"}), tasks=tasks)
+
+
+@pytest.mark.parametrize("rows", [60, 8])
+def test_standardised_tasks_get_the_same_rho_as_objects_and_by_name(rows):
+    plan = dmtl.plan(parse_config(DENSE | {"topology": "ring", "ranks": 32, "data": f"synthetic:rows={rows}"}))
+    assert plan_objects(plan).method.rho == plan.method.rho > 1
+
+
+@pytest.mark.parametrize(
+    ("mixing", "may_rise"),
+    [
+        (np.eye(3), True),
+        (np.diag([30, 1, 1]), False),
+        (np.diag([0.1, 1, 1]), False),
+        (3 * np.eye(3), False),
+        ([[1, 1, 0], [0, 0.2, 0], [0, 0, 1]], False),
+    ],
+    ids=["even", "one large", "one small", "all large", "nearly collinear"],
+)
+def test_rho_rises_only_if_the_columns_have_no_flat_direction(tmp_path, mixing, may_rise):
+    former = plan_ring(tmp_path, lambda x: x @ mixing, format=19).method.rho
+    plan = plan_ring(tmp_path, lambda x: x @ mixing)
+    assert former > 1
+    assert plan.method.rho == plan_objects(plan).method.rho == (former if may_rise else 1)
+
+
+@pytest.mark.parametrize(("unscaled_count", "may_rise"), [(11, True), (13, False)])
+def test_a_minority_of_ranks_cannot_decide_whether_rho_rises(tmp_path, unscaled_count, may_rise):
+    def change_rows(x):
+        x[: 60 * unscaled_count, 0] *= 0.01
+        return x
+
+    assert (plan_ring(tmp_path, change_rows).method.rho > 1) == may_rise
+
+
+def test_rho_falls_on_unscaled_rows_too():
     assert plan_method(standardise="none").rho < 0.2
-    assert plan_method(**ring, standardise="none", format=19).rho > 1
 
 
 def test_dadmm_moves_far_only_in_a_run_that_is_long_enough():
