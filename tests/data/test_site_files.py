@@ -161,9 +161,15 @@ def test_a_note_says_why_lists_are_categories():
     assert "the lists in 'e' are categories; as features, all need the same length of 8 or more" in notes
 
 
+def test_a_note_names_lists_that_became_features_and_the_way_back():
+    assert "the lists in 'e' are read as 8 features; text=e makes them categories" in read(write_sites(LISTS)).notes
+    assert not any("lists" in note for note in read("sites", text="e").notes)
+    assert "--categories e makes them" in command("fit", "sites", "--target", "y", "--folds", "0").stdout
+
+
 def test_a_shortened_array_is_refused_unless_it_is_dropped():
     write_sites(PLAIN.assign(e=list(np.tile(X, 126))))
-    with pytest.raises(ConfigError, match=r"a\.csv', column 'e', row 1 is an array that NumPy has shortened.*tolist"):
+    with pytest.raises(ConfigError, match=r"a\.csv', column 'e', row 1 is an array that NumPy has shortened.*drop=e"):
         read("sites")
     assert read("sites", drop="e").features == ()
 

@@ -14,7 +14,7 @@ from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import IDENTIFIER, ReadOptions, quote_cell
 
-__all__ = ["describe_schema", "quote_names"]
+__all__ = ["describe_lists", "describe_schema", "quote_names"]
 
 
 def describe_schema(
@@ -36,6 +36,13 @@ def describe_schema(
     gap_counts = {name: count.gaps for name, count in numeric_counts.items() if count.gaps}
     if options.fill and gap_counts:
         yield f"missing numbers, which are filled in: {sum(gap_counts.values())} in {quote_names(gap_counts)}"
+
+
+def describe_lists(lengths: Mapping[str, int], options: ReadOptions) -> Iterator[str]:
+    """Yield a note on each new column of text whose lists have become features. ``lengths`` has their lengths."""
+    for name, length in lengths.items():
+        advice = advise("data.text", (*options.text, name), "; {} makes them categories")
+        yield f"the lists in {name!r} are read as {length} features" + advice
 
 
 def _describe_role(role: str, effect: str, schema: Schema, options: ReadOptions) -> Iterator[str]:

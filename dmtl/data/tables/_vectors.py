@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import GAPS
 from dmtl._inputs.files import BYTES, COLUMNS
 from dmtl.core.types import Mask, Vec
@@ -37,7 +38,8 @@ def measure_lists(table: Table, name: str, options: ReadOptions) -> int:
     if not options.inspects_text or options.model or name in (*options.named_columns, *table.categorical):
         return 0
     cells, is_filled = _find_filled_cells(table, name, options)
-    vectors = map(partial(_parse_list, table, name), np.flatnonzero(is_filled), cells)
+    advice = advise("data.drop", (*options.drop, name), " Or leave the column out by {}.")
+    vectors = map(partial(_parse_list, table, name, advice=advice), np.flatnonzero(is_filled), cells)
     lengths = (0 if vector is None else len(vector) for vector in vectors)
     length = next(lengths, 0)
     is_long = length >= MIN_LIST_LENGTH and not any(other.startswith(f"{name}[") for other in table.columns)
@@ -85,12 +87,12 @@ def _find_filled_cells(table: Table, name: str, options: ReadOptions) -> tuple[I
     return map(column.values.__getitem__, column.codes[is_filled]), is_filled
 
 
-def _parse_list(table: Table, name: str, row: int, cell: str) -> Vec | None:
+def _parse_list(table: Table, name: str, row: int, cell: str, advice: str = "") -> Vec | None:
     """Return a list as Python, NumPy or JSON writes it, or None for another text; refuse one that is shortened."""
     if _SHORTENED_ARRAY.fullmatch(cell):
         raise TableError(
             f"{table.locate(name, row)} is an array that NumPy has shortened by dots, so save the vectors again, as "
-            "lists by tolist() or in a Parquet file."
+            "lists by tolist() or in a Parquet file." + advice
         )
     numbers = re.sub(r"np\.\w+\(([^()]*)\)", r"\1", cell[1:-1])  # The items of list(array) name their type.
     try:

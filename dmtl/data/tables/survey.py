@@ -39,7 +39,7 @@ from dmtl.data.tables._categories import (
 )
 from dmtl.data.tables._labels.agreement import Declarations, find_labelled_columns, make_declarations, merge_codebooks
 from dmtl.data.tables._marks import add_decimal_marks, assign_marks, collect_proven_marks, merge_marks_by_separator
-from dmtl.data.tables._notes import describe_schema, quote_names
+from dmtl.data.tables._notes import describe_lists, describe_schema, quote_names
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables._vectors import spread_lists
 from dmtl.data.tables.columns import Seen, count_cells, normalise_category
@@ -142,7 +142,7 @@ def agree_on_schema(
             )
     schema = msgspec.structs.replace(schema, categories=categories, codebooks=codebooks)
     schema, tables = _agree_on_marks(schema, tables, surveys, counts, options)
-    column_notes = [*describe_schema(schema, counts, empty_columns, options)]
+    column_notes = [*describe_lists(list_lengths, options), *describe_schema(schema, counts, empty_columns, options)]
     return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes, labelled=labelled_columns)
 
 
