@@ -11,12 +11,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.util import find_spec
 from time import process_time
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import numpy as np
 
 from dmtl._inputs.text import add_nodes, join_first_items
+from dmtl.algorithms.one_model._column_diffusion import ColumnDiffusion
+from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.cli._batches import describe_batches
 from dmtl.cli._conditions import describe_conditions
 from dmtl.cli._console import Line, print_json, print_sections, to_json_object
@@ -52,6 +54,7 @@ from dmtl.network.generators.common import name_nodes
 from dmtl.results.report.reader import format_spec
 from dmtl.runtime._resources import count_cores
 from dmtl.runtime.mpi.world import detect_launcher, find_mpirun
+from dmtl.tasks.linear import LinearTask
 
 __all__ = ["build_check_sections", "print_check"]
 
@@ -152,7 +155,7 @@ def build_check_sections(plan: Plan, b: int | None = None, hosts: int = 1) -> di
     shares = measure_all_ranks(plan)
     return {
         "run": _describe_run(plan, shares),
-        "decisions": [_describe_decision(decision) for decision in plan.decisions],
+        "decisions": [_describe_decision(decision) for decision in (*plan.decisions, *_find_column_steps(plan))],
         "graph": [*describe_graph(plan.topology), *_describe_honest_connectivity(plan)],
         "screen and Byzantine ranks": describe_resilience(plan),
         **describe_agreement(plan, b),
@@ -170,6 +173,27 @@ def build_check_sections(plan: Plan, b: int | None = None, hosts: int = 1) -> di
         ),
         "transport": _describe_transport(plan.topology.size),
     }
+
+
+def _find_column_steps(plan: Plan) -> list[Decision]:
+    """Return the decision to give steep columns their own steps, if it applies. It is made when nodes are created."""
+
+    def get_method(rank: int) -> Any:
+        method: Any = plan.node(rank).algorithm
+        while isinstance(method, Wrapped):
+            method = method.inner
+        return method
+
+    if not isinstance(method := get_method(0), ColumnDiffusion):
+        return []
+    step_size = max(get_method(rank).step_size for rank in range(plan.topology.size))  # A steep rank's is shorter.
+    shares = method.shares.reshape(cast(LinearTask, plan.node(0).task).parts.train.x.shape[1], -1)[:, 0]
+    columns = [plan.pool.features[index] if plan.pool.features else index for index in np.flatnonzero(shares < 1)]
+    reason = (
+        f"ordinary columns take this step, and those that a few rows make steep take at least "
+        f"{step_size * shares.min():.2g}: {join_first_items(columns, MAX_NAMES)}. A stated step_size applies to all."
+    )
+    return [Decision("column_steps", float(f"{step_size:.2g}"), reason)]
 
 
 def _describe_decision(decision: Decision) -> Line:

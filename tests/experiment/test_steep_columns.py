@@ -10,6 +10,7 @@ from scipy import sparse
 
 import dmtl
 from dmtl.algorithms.one_model.diffusion import Diffusion
+from dmtl.cli.check import build_check_sections
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics, compute_pooled_scale, compute_statistics
 from dmtl.experiment._batching import collect_fallbacks
@@ -64,6 +65,19 @@ def get_method(planned, rank=0):
 def list_steps(planned, rank):
     method = get_method(planned, rank)
     return method.step_size * getattr(method, "shares", np.ones(6))
+
+
+def test_check_lists_the_steps_that_the_columns_take(table):
+    def find_records(planned):
+        return [line.value for line in build_check_sections(planned)["decisions"] if line.key == "column_steps"]
+
+    planned = plan(table())
+    (record,) = find_records(planned)
+    assert record["value"] == pytest.approx(list_steps(planned, 1).max(), rel=0.05)
+    assert f"at least {list_steps(planned, 1).min():.2g}: x[:, 0]." in record["reason"]
+    assert not planned.notes
+    for settings in (table(value=0), table(**EARLIER), table(algorithm="diffusion:step_size=0.001")):
+        assert not find_records(plan(settings))
 
 
 def test_a_rare_value_neither_slows_the_run_nor_moves_its_minimiser(table):
