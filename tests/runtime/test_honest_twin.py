@@ -4,7 +4,6 @@ import pytest
 
 from dmtl import Config, load
 from dmtl.core.errors import ConfigError
-from dmtl.formats.table import FORMAT
 from dmtl.results._defence import read_defence
 from tests.mpi.jobs import events
 from tests.support.commands import dmtl
@@ -59,9 +58,6 @@ def test_a_run_of_format_18_resumes_with_its_silent_twin_and_says_so(tmp_path):
     options = list_options(*RUNS["false scales"], "--byzantine 0,")[:-1]
     dmtl(*options, "--set", "twin=silent", "--out", str(tmp_path / "silent"))
     dmtl(*options, "--set", "format=18", "--rounds", "8", "--out", str(tmp_path / "stored"))
-    settings = tmp_path / "stored" / "config.toml"
-    assert 'twin = "silent"' in settings.read_text()
-    settings.write_text(settings.read_text().replace('"silent"', "true").replace(f"format = {FORMAT}", "format = 18"))
     printed = dmtl("run", "--resume", str(tmp_path / "stored"), "--rounds", "12").stderr
     assert "dmtl: with the attackers silent: " in printed
     for path in (tmp_path / "stored").glob("*.jsonl"):  # That format did not store the kind of twin.
