@@ -54,13 +54,14 @@ def _apply_variables() -> None:
     from dmtl.core.errors import ConfigError
 
     try:
-        threads = read_thread_count(default=1)
+        threads = read_thread_count(default=0)
         read_start_limit(default=0)
     except ConfigError as error:
         _say(f"error: {error}")
         sys.exit(error.exit_code)
     for name in _THREADS:  # before numpy is imported; by default each rank would use all cores
-        os.environ.setdefault(name, str(threads))
+        if not os.environ.get(name) or (threads and name != "OMP_NUM_THREADS"):  # That one also serves PyTorch.
+            os.environ[name] = str(threads or 1)
 
 
 def _fail(error: BaseException, began: float | None = None) -> int:

@@ -21,6 +21,7 @@ from dmtl.results._model.effects import NOT_CONVERGED_NOTE
 from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.trained import Trained, attach_record
 from dmtl.runtime._stages import Stages
+from dmtl.runtime._threads import limit_threads_of_rank
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.memory import defer_garbage_collection
 from dmtl.runtime.observers import Outcome, TrustLog, issue_warnings
@@ -31,6 +32,7 @@ __all__ = ["fit"]
 
 
 @use_entry_point("fit")
+@limit_threads_of_rank()
 def fit(
     data: Any,
     target: str | None = None,

@@ -41,6 +41,7 @@ from dmtl.results._model.model_file import extract_model
 from dmtl.results._model.new_rows import encode_frame_rows, group_rows_by_task, match_task_spellings
 from dmtl.results._model.trained import Trained, compute_linear_form, get_model_choice
 from dmtl.results.recorder import has_unbounded_attack
+from dmtl.runtime._threads import limit_threads_of_rank
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.launchers import is_child_of_rank
 from dmtl.runtime.mpi.world import is_rank
@@ -179,6 +180,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         )
 
     @use_entry_point("frame")
+    @limit_threads_of_rank()
     def _fit(self, data: Arrays) -> None:
         """Train the network of tasks on these rows, and set the fitted attributes."""
         runner, outcome = (

@@ -40,6 +40,7 @@ from dmtl.results._following import collect_following_metrics, describe_followin
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
 from dmtl.results._model.trained import Trained
 from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting
+from dmtl.runtime._threads import limit_threads_of_rank
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import TrustLog, Warner, issue_warnings
 from dmtl.runtime.run_files import RunFiles
@@ -423,6 +424,7 @@ def _is_default(key: str, value: Any) -> bool:
     return isinstance(value, str | int) and key in _DEFAULTS and value == _DEFAULTS[key]
 
 
+@limit_threads_of_rank()
 def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
     """Run the experiment of ``dmtl run`` with these settings, and return its result.
 
@@ -457,6 +459,7 @@ def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
     return result
 
 
+@limit_threads_of_rank()
 def _simulate_tasks(
     settings: dict[str, Any], tasks: list[Any], loss: Any, test: Any, states: Sequence[NodeState] | None, curves: bool
 ) -> Result:
@@ -511,6 +514,7 @@ def _simulate_tasks(
     return result
 
 
+@limit_threads_of_rank()
 def _judge_attack(
     settings: Mapping[str, Any], tasks: Sequence[Any] | None, states: Sequence[NodeState] | None
 ) -> Defence:

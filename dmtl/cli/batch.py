@@ -66,7 +66,7 @@ DEFAULT_RESTARTS = 10
 MAX_RETRIES = 2
 """The number of times in a row that a run is queued again after it has failed without a new checkpoint."""
 
-_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "DMTL_THREADS")
 _RANK_VARIABLES = (*_THREAD_VARIABLES, "MPI4PY_LIBMPI")
 """The variables that ranks need on all nodes. Open MPI does not forward the environment when it starts ranks by ssh."""
 _MEMORY_DIRECTIVE = re.compile(r"(^|\s)--mem(-per-[cg]pu)?[=\s]|(\b|^-l)p?v?mem\s*=")

@@ -5,6 +5,7 @@ A rank *serves* other ranks if it takes part in their exchanges after its own tr
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
@@ -24,6 +25,7 @@ from dmtl.peer.network import (
 )
 from dmtl.peer.pieces import Loop, loops
 from dmtl.results._resumed_loops import mark_finished
+from dmtl.runtime._resources import count_cores
 from dmtl.runtime.abilities import OWN_LOOP
 from dmtl.runtime.backend import AgreedError
 from dmtl.runtime.links.failures import is_fault_tolerant
@@ -38,6 +40,10 @@ __all__ = ["MpiPeerBackend"]
 _NO_EXCHANGE_WARNING = (
     "no rank has averaged its model: each has learnt alone. "
     "Call peer.average, or give peer.optimizer an every below the number of steps."
+)
+_THREADS_NOTE = (
+    "each process of your loop may start a thread for each core. If processes share a machine, export "
+    "OMP_NUM_THREADS=1, or the cores of one process, before you start them."
 )
 # The roles that a rank can announce to all others before the first exchange.
 _CANNOT_SERVE = 0
@@ -54,6 +60,9 @@ class MpiPeerBackend:
         self._backend = LoopBackend(settings=settings)
         self.rank = self._backend.comm.rank
         self.size = self._backend.comm.size
+        has_thread_count = any(os.environ.get(f"{name}_NUM_THREADS") for name in ("OMP", "OPENBLAS", "MKL"))
+        if self.rank == 0 and self.size > 1 and not has_thread_count and count_cores() > 1:
+            log_inferences([_THREADS_NOTE])
         self.neighbours, self.plain_links = find_neighbours(settings, self.size, self.rank)
         timestamp = self._backend.gather([int(datetime.now().timestamp())])[0][0]
         if not settings.get("out"):
