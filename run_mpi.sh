@@ -56,10 +56,20 @@ system_mpirun() {
 }
 
 set_up() {
-    local extras=$1 stamp
+    local extras=$1 stamp python
     stamp=$venv/.dmtl-$(cksum < "$here/pyproject.toml" | cut -d ' ' -f 1)-$extras
     [ -e "$stamp" ] && return
-    [ -x "$bin/python" ] || { say "creating .venv"; "$(find_python)" -P -m venv "$venv"; }
+    if [ ! -x "$bin/python" ]; then
+        python=$(find_python)
+        say "creating .venv"
+        "$python" -P -m venv "$venv"
+    fi
+    # 'uv venv' installs no pip.
+    if ! "$bin/python" -P -m pip --version &>/dev/null && ! "$bin/python" -P -m ensurepip &>/dev/null; then
+        say "$venv has no pip, and its Python lacks ensurepip. Install that (on Debian: python3-venv), or delete" \
+            "this folder and name another Python: PYTHON=/path/to/python3 ./run_mpi.sh"
+        exit 1
+    fi
     say "installing dmtl[$extras] into .venv"
     "$bin/python" -P -m pip install --quiet --disable-pip-version-check --editable "${here}[$extras]"
     # pip compiles no editable package, so each rank would. A read-only source is no reason to stop.

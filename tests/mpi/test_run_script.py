@@ -13,6 +13,8 @@ from tests.support.pages import copy_run_script
 
 pytestmark = pytest.mark.mpi
 
+ROOT = Path(__file__).parents[2]
+
 
 @pytest.fixture
 def script(tmp_path):
@@ -51,3 +53,24 @@ def test_the_job_decides_its_ranks_and_gets_a_new_folder_when_it_is_repeated(scr
     assert "starting 8 processes for 8 ranks" in done.stderr
     assert done.stderr.count("the attack 'sign-flip'") == 1
     assert [len(read_rank_logs(folder)) for folder in (tmp_path / "runs").iterdir()] == [8, 8]
+
+
+def test_an_environment_without_pip_gets_one(tmp_path):
+    for name in ("run_mpi.sh", "pyproject.toml"):
+        shutil.copy(ROOT / name, tmp_path)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / ".venv"], check=True)
+    environment = {**os.environ, "PIP_NO_INDEX": "1", "PIP_CONFIG_FILE": os.devnull, "PIP_FIND_LINKS": ""}
+    subprocess.run(["./run_mpi.sh", "--setup"], cwd=tmp_path, env=environment, capture_output=True, timeout=280)
+    subprocess.run([tmp_path / ".venv/bin/python", "-m", "pip", "--version"], check=True)
+
+
+def test_with_only_an_old_python_the_advice_is_all_that_is_printed(tmp_path):
+    for name in ("run_mpi.sh", "pyproject.toml"):
+        shutil.copy(ROOT / name, tmp_path)
+    (tmp_path / "bin").mkdir()
+    for name in ("bash", "cksum", "cut", "dirname"):
+        (tmp_path / "bin" / name).symlink_to(shutil.which(name))
+    (tmp_path / "bin" / "python3").symlink_to(shutil.which("false"))  # It fails the check of its version.
+    done = subprocess.run(["./run_mpi.sh"], cwd=tmp_path, env={"PATH": f"{tmp_path}/bin"}, capture_output=True)
+    assert (done.returncode, done.stdout, done.stderr.count(b"\n")) == (1, b"", 1)
+    assert b"Python 3.11 or later is needed" in done.stderr
