@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import re
 import shlex
+import site
 import sys
+import sysconfig
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -23,7 +25,9 @@ _REQUEUE_EXIT_CODE = 99
 _SLURM_ENVIRONMENT = """\
 # The ranks need this environment even after --export=NONE, but not that of an srun in which the job was submitted.
 export SLURM_EXPORT_ENV=ALL
-unset "${!SLURM_STEP@}" "${!SLURM_PTY_@}" "${!SLURM_CPU_BIND@}" PMI_{RANK,SIZE,FD,JOBID} PMIX_{RANK,NAMESPACE}"""
+unset "${!SLURM_STEP@}" "${!SLURM_PTY_@}" "${!SLURM_CPU_BIND@}" PMI_{RANK,SIZE,FD,JOBID} PMIX_{RANK,NAMESPACE}
+# srun refuses two kinds of requests for memory. Without any, a step gets the memory of its job.
+[[ ${!SLURM_MEM_PER_*} != *' '* ]] || unset SLURM_MEM_PER_{CPU,GPU}"""
 _PBS_PRELUDE = r"""# Options that were given to qsub itself count, too.
 attribute() { qstat -f "$PBS_JOBID" 2> /dev/null | sed -z 's/\n\t//g' | sed -n "s/^ *$1 = //p"; }
 IFS=: read -r hours minutes rest < <(attribute Resource_List.walltime) &&
@@ -139,7 +143,10 @@ class Job:
     @property
     def program(self) -> Path:
         """The path of the dmtl executable that the job runs."""
-        return Path(self.env or sys.prefix).absolute() / "bin" / "dmtl"
+        program = Path(self.env or sys.prefix).absolute() / "bin" / "dmtl"
+        user_program = Path(sysconfig.get_path("scripts", sysconfig.get_preferred_scheme("user")), "dmtl")
+        is_of_user = not self.env and site.ENABLE_USER_SITE and user_program.exists()  # pip install --user
+        return user_program if is_of_user and not program.exists() else program
 
     @property
     def jobs(self) -> int:
@@ -235,8 +242,8 @@ class Scheduler:
     """Whether a job may see cores of a node that belong to other jobs."""
     hosts: str = ""
     """The variable that names the file of the job's nodes. It is set if many builds of Open MPI lack this scheduler."""
-    environment: str = ""
-    """The shell lines that correct the variables which a job inherits from its submission."""
+    environment: Callable[[Job], str] = lambda _: ""
+    """The function that returns the shell lines that correct the variables which a job inherits from its submission."""
     prelude: str = ""
     """The shell lines that ``again`` needs. They may correct ``$limit``, the job's time limit in seconds."""
     misread_times: Mapping[str, str] = field(default_factory=dict)
@@ -357,7 +364,7 @@ SCHEDULERS = {
         ),
         reserved={"-a|--array": "--array", "--signal": "--warn-before"},
         shares=False,
-        environment=_SLURM_ENVIRONMENT,
+        environment=lambda job: _SLURM_ENVIRONMENT + ("" if job.memory else " SLURM_MEM_PER_NODE"),
     ),
     # qrerun is for operators only. $0 is the copy of the script that PBS keeps.
     "pbs": Scheduler(

@@ -87,7 +87,8 @@ out={out}
 # By this hash the job refuses the folder if another experiment has taken it in the meantime.
 export {experiment}
 checkpoints() {{ printf "%s " "$out"/*.*.*.tar; }}
-before=$(checkpoints)
+last_round() {{ checkpoints | grep -aoE '[0-9]+[.]tar ' | sort -n | tail -n 1 | cut -d . -f 1; }}
+before=$(checkpoints) round_before=$(last_round)
 if [ -e "$out/config.toml" ]; then
     set -- run{trust} --resume "$out"
 else
@@ -102,13 +103,14 @@ rm -f "$count"
 if [ "$code" -eq 0 ] && grep -qs '"event": "end"' "$out"/*.jsonl; then
 {summary}    exit 0
 fi
-[ -z "$cancelled" ] || exit $((code ? code : 1))
-if [ "$(checkpoints)" != "$before" ]; then
+# Wrong input (2), divergence (3) and an unusable folder (5) would recur. Any other failure may be a lost node.
+[[ -z $cancelled && $code != [235] ]] || exit $((code ? code : 1))
+# The others save when one rank fails, so after a failure only a later round is progress.
+if [[ -n $warned && $(checkpoints) != "$before" ]] || ((10#0$(last_round) > 10#0$round_before)); then
     {again}
 elif [ -n "$warned" ]; then
     echo "dmtl: the time is over without a new checkpoint, so the job is not queued again. Give a longer --time." >&2
-# Wrong input (2), divergence (3) and an unusable folder (5) would recur. Any other failure may be a lost node.
-elif [[ $code != [235] ]] && ((retries < {retries})); then
+elif ((retries < {retries})); then
     echo "dmtl: the job has failed without a new checkpoint, perhaps by a lost node, and is queued again." >&2
     echo $((retries + 1)) > "$count" && {again}
 fi
@@ -478,7 +480,7 @@ def _build_header(
         *scheduler.format_user_directives(job),
         "",
         f"cd {shlex.quote(str(Path.cwd()))} || exit",
-        *filter(None, [scheduler.environment]),
+        *filter(None, [scheduler.environment(job)]),
         *(f"module load {module} || exit" for module in job.modules),
         f"export {' '.join(f'{name}={threads}' for name in _THREAD_VARIABLES)}",
         *(

@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -329,6 +330,28 @@ def test_a_job_that_is_killed_before_a_checkpoint_is_queued_again_but_not_for_ev
     assert not list(Path().glob(".dmtl-*"))
 
 
+@pytest.mark.parametrize("code", [2, 3, 5])
+def test_an_error_that_would_recur_is_not_queued_again_although_other_ranks_have_saved(cluster, code):
+    assert cluster.submit(f'touch "out dir/node.1.000008.tar"; exit {code}') == code
+    assert cluster.queued_again() == 0
+
+
+def test_after_a_failure_only_a_checkpoint_of_a_later_round_is_progress(tmp_path):
+    cluster = Cluster(tmp_path, "slurm")
+    for round, times in ((9, 1), (8, 2), (7, 3), (6, 3), (10, 4)):
+        assert cluster.submit(f'touch "out dir/node.1.{round:06d}.tar"; exit 137') == 137
+        assert cluster.queued_again() == times
+
+
+def test_an_installation_for_the_user_needs_no_env(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "system"))
+    monkeypatch.setattr("site.ENABLE_USER_SITE", True)
+    monkeypatch.setitem(sysconfig.get_config_vars(), "userbase", str(tmp_path / "user"))
+    assert "Give the environment of dmtl" in dmtl("slurm", *SIZE, "--", *DATA).stderr
+    write(tmp_path / "user" / "bin" / "dmtl", "")
+    assert str(tmp_path / "user" / "bin" / "dmtl") in script()
+
+
 def run_script(text: str, **variables: str) -> str:
     """Return what a script prints, in an environment without settings of Open MPI."""
     environment = {key: value for key, value in os.environ.items() if "_MCA_" not in key} | variables
@@ -363,6 +386,16 @@ def test_a_job_passes_on_its_environment_but_not_the_step_from_which_it_was_subm
     lines = run_script(text, **inherited, SLURM_EXPORT_ENV="NONE", PMI_NO_FORK="1").splitlines()
     assert {"SLURM_EXPORT_ENV=ALL", "PMI_NO_FORK=1"} <= set(lines)
     assert not inherited.keys() & {line.partition("=")[0] for line in lines}
+
+
+@pytest.mark.parametrize(
+    ("options", "given", "kept"),
+    [(("--memory", "1G"), "CPU GPU NODE", ["NODE"]), ((), "CPU NODE", []), ((), "CPU", ["CPU"])],
+)
+def test_a_job_drops_only_the_variables_of_memory_that_may_conflict_with_its_request(options, given, kept):
+    text = script("--launcher", "nice", *options, run=("printenv",))
+    lines = run_script(text, **{f"SLURM_MEM_PER_{kind}": "1024" for kind in given.split()}).splitlines()
+    assert [line for line in lines if "SLURM_MEM" in line] == [f"SLURM_MEM_PER_{kind}=1024" for kind in kept]
 
 
 def test_a_part_that_leaves_runs_undone_says_how_to_get_them(monkeypatch):

@@ -118,6 +118,26 @@ def test_a_job_that_loses_a_node_before_its_first_checkpoint_is_requeued(cluster
     check_requeued(cluster, gate, tmp_path, number)
 
 
+@pytest.mark.parametrize("ranks", ["2", "4"])
+def test_a_job_that_diverges_is_not_requeued(cluster, tmp_path, ranks):
+    run = ("run", *DATA, "--topology", "complete", "--algorithm", "diffusion:step_size=20", "--rounds", "3000")
+    number = sbatch(cluster, tmp_path, "--nodes", "2", "--ranks", ranks, "--", *run, "--checkpoint-every", "10")
+    cluster.until(lambda: cluster.job(number)["Restarts"] != "0" or cluster.job(number)["JobState"] == "FAILED")
+    job = cluster.job(number)
+    cluster.ask("scancel", number)
+    assert (job["ExitCode"], job["Restarts"]) == ("3:0", "0"), (tmp_path / "printed").read_text()
+    assert list(tmp_path.glob("runs/*/*.*.*.tar"))
+
+
+@pytest.mark.parametrize("launcher", [str(BIN / "mpirun"), "srun"])
+def test_a_job_from_a_job_with_another_kind_of_request_for_memory_starts(cluster, tmp_path, launcher, monkeypatch):
+    monkeypatch.setitem(cluster.environment, "SLURM_MEM_PER_CPU", "100")
+    size = ("--nodes", "2", "--ranks", "2", "--memory", "500M", "--launcher", launcher)
+    job = ended(cluster, sbatch(cluster, tmp_path, *size, "--", "printenv", "SLURMD_NODENAME"))
+    printed = (tmp_path / "printed").read_text()
+    assert (job["JobState"], len(set(printed.split()))) == ("COMPLETED", 2), printed
+
+
 def test_a_study_is_whole_if_typed_in_or_submitted_from_the_shell_of_srun_and_divided_by_srun(cluster, tmp_path):
     study = f"study --data {DATA[1]},tasks=3 --rounds 3 --seeds 2 --over algorithm=local,diffusion --jobs 1 --out"
     lines = [
