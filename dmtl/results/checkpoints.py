@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import isclose, isfinite, nan
 from pathlib import Path
+from shlex import quote
 from typing import Any, NamedTuple, cast
 
 import msgspec
@@ -412,9 +413,9 @@ def _list_run_identities(folder: Path, plan: Plan) -> Iterator[str]:
 
 def read_saved_settings(folder: Path) -> dict[str, Any]:
     """Return the settings of the run in a folder; raise ResultsError if there is none."""
+    settings = read_config(folder)  # This comes first, because it tells an unreadable folder from an empty one.
     if not (folder / "config.toml").is_file():
         raise ResultsError(f"{folder}: there is no run in it. Give the folder of a run, with its config.toml.")
-    settings = read_config(folder)
     if "rounds" not in settings:
         raise ResultsError(f"{folder}: its config.toml is incomplete. Start a new run.")
     settings = add_format_version(settings, folder / "config.toml")
@@ -442,7 +443,7 @@ def check_same_settings(folder: Path, plan: Plan) -> None:
         if new_settings.get(key) != old_settings.get(key):
             raise ResultsError(
                 f"--resume {folder}: that run has {key} = {getattr(old_config, key)!r}, not {getattr(config, key)!r}. "
-                f"Leave it out, or start a new run at these models: --start-from {folder}."
+                f"Leave it out, or start a new run at these models: --start-from {quote(str(folder))}."
             )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf, isfinite
 from pathlib import Path
+from shlex import quote
 from statistics import fmean
 from typing import Any, NamedTuple
 
@@ -122,7 +123,7 @@ class Ending(NamedTuple):
 
 def describe_folder(folder: Path) -> str:
     """Return the last line of ``dmtl run``."""
-    return f"results are in {folder}; see: dmtl report {folder}"
+    return f"results are in {folder}; see: dmtl report {quote(str(folder))}"
 
 
 def read_ending(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import zlib
-from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -34,9 +33,11 @@ class SharedSettings:
         self._path = folder / "config.toml"
         self._received = b""
         compressed_config = b""
-        with suppress(OSError):
+        is_missing = False
+        try:
             compressed_config = zlib.compress(read_regular(self._path, MAX_CONFIG_BYTES))
-        is_missing = not self._path.exists()
+        except OSError as error:  # The reader of the settings reports a file that exists but cannot be read.
+            is_missing = isinstance(error, FileNotFoundError | NotADirectoryError)
         answers = backend.gather([int(is_forced), int(is_missing), len(compressed_config)])
         force_flags, missing_flags, sizes = np.array(
             [answer if len(answer) == 3 else [0, 0, 0] for answer in answers]

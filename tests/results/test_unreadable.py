@@ -108,3 +108,10 @@ def test_watching_outlasts_a_short_fault_and_reports_a_lasting_one(folder, monke
     monkeypatch.setattr("time.sleep", lambda seconds: monkeypatch.undo())
     watch_run(str(folder), once=False)
     assert "20" in capsys.readouterr().out
+
+
+def test_a_folder_that_cannot_be_entered_is_not_said_to_have_no_run(folder, monkeypatch):
+    fail_to_open(monkeypatch, "run/*", errno.EACCES)
+    monkeypatch.setattr(Path, "is_file", lambda _: False)  # Python 3.14 answers so; earlier versions raise an error.
+    with pytest.raises(ResultsError, match=r"cannot read .*config\.toml: Permission denied"):
+        command("run", "--resume", folder)

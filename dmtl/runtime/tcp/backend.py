@@ -27,6 +27,7 @@ from abc import abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from shlex import quote
 from typing import TypeVar
 
 import msgspec
@@ -374,7 +375,7 @@ class Rejoining(_Tcp):
                 edge.link.close()
             raise CompatibilityError(
                 f"rank {rank} is too late: all ranks would start again, and round {join_round} of {config.rounds} "
-                f"has come. Once they have ended: dmtl run --resume {folder} "
+                f"has come. Once they have ended: dmtl run --resume {quote(str(folder))} "
                 f"--rounds {count_rounds_for_rejoin(plan, config.rounds)}"
             )
         self._checkpoints = Saved(folder)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
+from shlex import quote
 from time import sleep
 from typing import NamedTuple
 
@@ -100,7 +101,7 @@ def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
         raise TransportError(
             f"no neighbour of rank {rank} can be reached: none has a contact in {folder}. A rank joins while the "
             f"others run, which 'dmtl launch' or mpirun --with-ft ulfm have started. To go on with a run that has "
-            f"ended: dmtl run --resume {folder}"
+            f"ended: dmtl run --resume {quote(str(folder))}"
         )
     neighbour_contacts = [contact for contacts in book.contacts.values() for contact in contacts]
     if all(not contact.list_routes() and all(map(is_loopback, contact.hosts)) for contact in neighbour_contacts):
