@@ -9,7 +9,10 @@ import sys
 import time
 import traceback
 import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING
+
+from dmtl.cli._streams import guard_stream
 
 if TYPE_CHECKING:
     import click
@@ -24,6 +27,8 @@ _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 def main() -> None:
     """Run the command line; if this rank alone fails, print the error and end the whole job."""
     began = time.process_time()
+    guard_stream("stderr")
+    output_errors = guard_stream("stdout")
     _apply_variables()
     # OpenBLAS computes unused lanes of some float32 products, which may overflow; nodes check for finite models
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
@@ -45,6 +50,11 @@ def main() -> None:
         )
     except BaseException as error:
         code = _fail(error, began)
+    with suppress(BrokenPipeError):
+        print(end="", flush=True)
+    if output_errors:
+        _say(f"error: cannot write to standard output: {min(output_errors)}. Send it elsewhere.")
+        code = code or 5
     sys.exit(code)
 
 
@@ -108,6 +118,8 @@ def _suggest(error: Exception, began: float) -> str:
     from dmtl.runtime.mpi.world import detect_launcher
 
     if len(sys.argv) < 2 or not isinstance(error, click.UsageError | ConfigError | ResultsError):
+        return ""
+    if isinstance(error, ResultsError) and isinstance(error.__cause__, OSError):  # No option mends the disk.
         return ""
     processes = max(2, detect_launcher().size) if detect_launcher().is_parallel else 1
     return suggest_command(cli.commands.get(sys.argv[1]), sys.argv[2:], began, processes)

@@ -13,7 +13,8 @@ Locks do not work on every shared file system, and a crashed run must not keep o
 
 These files stay, because a rank that is late may still look for them. A crashed run leaves its file as well, and the
 run that resumes or overwrites it takes the next number. If the older run is alive after all, it finds the file of its
-successor at its next evaluation, and ends (``check_successor``).
+successor at its next evaluation, and ends (``check_successor``). Only a job that fails to prepare its folder takes its
+file back (``release_start``), so that the same command works once the disk has room.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ from pathlib import Path
 
 from dmtl.core.errors import ResultsError
 from dmtl.formats.durable import make_folder
-from dmtl.results.folder import translate_write_errors
+from dmtl.results.folder import ANSWERS_FILE, translate_write_errors
 
-__all__ = ["check_claim", "check_successor", "claim_start", "find_last_start_number"]
+__all__ = ["check_claim", "check_successor", "claim_start", "find_last_start_number", "release_start"]
 
 
 def find_last_start_number(folder: Path) -> int:
@@ -44,9 +45,20 @@ def claim_start(folder: Path, number: int) -> int:
     with translate_write_errors(folder):
         if not folder.is_dir():
             make_folder(folder)
-        with contextlib.suppress(FileExistsError), _locate_start_file(folder, number).open("x") as file:
-            file.write(f"{token}\n")
+        with contextlib.suppress(FileExistsError), contextlib.ExitStack() as undo:
+            with _locate_start_file(folder, number).open("x") as file:
+                undo.callback(os.unlink, file.name)
+                file.write(f"{token}\n")
+            undo.pop_all()
     return token
+
+
+def release_start(folder: Path, number: int, tokens: Collection[int]) -> None:
+    """Empty the folder again after the first start of a new run has failed, if the claim has one of the ``tokens``."""
+    with contextlib.suppress(OSError, ResultsError):
+        check_claim(folder, number, tokens)
+        for name in ("config.toml", "graph.json", ANSWERS_FILE, _name_start_file(number)):
+            (folder / name).unlink(missing_ok=True)
 
 
 def check_claim(folder: Path, number: int, job_tokens: Collection[int]) -> int:

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from itertools import chain
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from dmtl._inputs.text import join_first_items
@@ -30,7 +32,8 @@ from dmtl.results.checkpoints import (
     choose_resume_round,
     find_ranks_out_of_step,
 )
-from dmtl.results.claim import check_claim, claim_start, find_last_start_number
+from dmtl.results.claim import check_claim, claim_start, find_last_start_number, release_start
+from dmtl.results.files import read_config
 from dmtl.results.folder import (
     PRIVATE_MODE,
     check_folder_free,
@@ -136,6 +139,8 @@ class RunFiles(Observer):
             run.notify(warning, warning=True)
         for warning in files.describe_other_runs():
             run.notify(warning, warning=True)
+        if not has_lost_rank and self._must_start_again(rounds, backend):
+            rounds = [[] for _ in rounds]
         if has_lost_rank and self._has_missed_schedule(rounds, min_round, backend):
             reason = "a rank has missed rounds that this method does not repeat"
             if self._plan.config.asynchronous:
@@ -148,6 +153,23 @@ class RunFiles(Observer):
                 text = f"{reason}, so all ranks go back to round {max(common_rounds, default=0)}."
             run.notify(text, warning=True, urgent=backend.first)
         return self._choose_resume_round(rounds, local_rounds[0], min_round, backend, run)
+
+    def _must_start_again(self, rounds: list[list[int]], backend: Backend) -> bool:
+        """Return whether ranks without a common checkpoint go back to round 0. The call is collective.
+
+        That gives the models of an undisturbed run. They do so if it costs about one interval between checkpoints, or
+        if a failed write has ended the run and the user has not given more rounds, in which the others could catch up.
+        """
+        config = self._plan.config
+        if config.asynchronous or self._plan.conditions.later or not find_ranks_out_of_step(rounds):
+            return False
+        if config.checkpoint_every and max(chain(*rounds)) <= config.checkpoint_every + self._plan.topology.size:
+            return True
+
+        def has_write_failed() -> bool:
+            return any(self.folder.glob(".rank-*.unwritten")) and read_config(self.folder)["rounds"] == config.rounds
+
+        return any(backend.gather_results(lambda: int(has_write_failed()))[1])
 
     def _has_missed_schedule(self, rounds: list[list[int]], min_round: int, backend: Backend) -> bool:
         """Return whether an honest rank would resume behind others that have sent what it needs for the last time."""
@@ -316,9 +338,11 @@ class RunFiles(Observer):
         """Claim the folder for this job. A full disk or missing write access shows only now, perhaps on one machine."""
         if self._run_number:
             return
-        token, job_tokens = backend.gather_results(lambda: claim_start(self.folder, self._start_number))
-        start_id = f"{min(job_tokens) % 16**10:010x}"
-        self._stamp = Stamp(self._stamp.run if self.resume else start_id, self._start_number, start_id)
+        own_tokens = []
+
+        def claim() -> int:
+            own_tokens.append(claim_start(self.folder, self._start_number))
+            return own_tokens[0]
 
         def prepare_folder() -> int:
             run_number = self._first_start or self._start_number
@@ -331,7 +355,15 @@ class RunFiles(Observer):
                 )
             return run_number
 
-        self._run_number = backend.together(prepare_folder)
+        try:
+            token, job_tokens = backend.gather_results(claim)
+            self._run_number = backend.together(prepare_folder)
+        except Exception:
+            if not (self.resume or self._plan.config.overwrite):
+                release_start(self.folder, self._start_number, own_tokens)
+            raise
+        start_id = f"{min(job_tokens) % 16**10:010x}"
+        self._stamp = Stamp(self._stamp.run if self.resume else start_id, self._start_number, start_id)
 
     def open(self, backend: Backend, stack: ExitStack) -> None:
         """Open the files and write the first event of each node.
@@ -361,8 +393,10 @@ class RunFiles(Observer):
                 is_first_to_claim(self.folder, name_unwritten_marker(rank))
                 with suppress(ResultsError):
                     recorder.__exit__(kind, error, None)
-            if len(recorders) < self._plan.topology.size:
-                raise ResultsError(f"{self._describe_sites([*self._recorders])}: {error}") from error
+            sites = f"{self._describe_sites([*self._recorders])}: " * (len(recorders) < self._plan.topology.size)
+            command = f"{backend.launcher}dmtl run --resume {quote(str(self.folder))}"
+            advice = f" Once it can be written, go on: {command}" if self._plan.config.checkpoint_every else ""
+            raise ResultsError(f"{sites}{error}{advice}") from (error and error.__cause__)
 
         stack.push(close_files)
 

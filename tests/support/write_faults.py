@@ -2,7 +2,8 @@
 
 A write is a system call that creates, fills, flushes or renames something below a folder, or that prints to standard
 output or error. A fault either happens once and writes nothing, or it lasts: the write is then cut in half, and all
-later ones to the same device fail. The folder is one device, and the two streams are another.
+later ones to the same device fail. The folder is one device, and the two streams are another. Empty files still
+fit on a disk that has no room for content.
 
 ``dmtl_with_fault`` runs the command in this process, and does not reach the processes that it spawns. For MPI ranks::
 
@@ -51,11 +52,14 @@ class Fault:
         if target not in _STREAMS and not Path(target).is_relative_to(self.folder.resolve()):
             return size
         self.writes.append((call, target))
-        if len(self.writes) == self.number:
-            if self.is_lasting and size > 1:
-                return size // 2
-        elif not (self.is_lasting and self.target and (self.target in _STREAMS) == (target in _STREAMS)):
+        if len(self.writes) > self.number:
+            is_full = self.is_lasting and self.target and (self.target in _STREAMS) == (target in _STREAMS)
+            if not is_full or (call == "create" and self.writes[self.number - 1][0] in ("write", "fsync")):
+                return size
+        elif len(self.writes) < self.number:
             return size
+        elif self.is_lasting and size > 1:
+            return size // 2
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
