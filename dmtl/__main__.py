@@ -10,9 +10,7 @@ import time
 import traceback
 import warnings
 from contextlib import suppress
-from typing import TYPE_CHECKING
-
-from dmtl.cli._streams import guard_stream
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     import click
@@ -27,8 +25,8 @@ _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 def main() -> None:
     """Run the command line; if this rank alone fails, print the error and end the whole job."""
     began = time.process_time()
-    guard_stream("stderr")
-    output_errors = guard_stream("stdout")
+    _guard_stream("stderr")  # A log on a full disk must not end a run.
+    output_errors = _guard_stream("stdout")
     _apply_variables()
     # OpenBLAS computes unused lanes of some float32 products, which may overflow; nodes check for finite models
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
@@ -56,6 +54,26 @@ def main() -> None:
         _say(f"error: cannot write to standard output: {min(output_errors)}. Send it elsewhere.")
         code = code or 5
     sys.exit(code)
+
+
+def _guard_stream(name: str) -> set[str]:
+    """Let "stdout" or "stderr" of ``sys`` drop what it cannot write, and return the set that collects the reasons."""
+    buffer = getattr(getattr(sys, name), "buffer", None)
+    file: Any = getattr(buffer, "raw", buffer)
+    reasons = set[str]()
+
+    def write(content: Any) -> Any:
+        try:
+            return type(file).write(file, content) if content else 0
+        except OSError as error:
+            if name == "stdout" and isinstance(error, BrokenPipeError):  # This ends 'dmtl watch | head'.
+                raise
+            reasons.add(str(error.strerror))
+            return len(content)
+
+    if isinstance(file, io.FileIO):
+        vars(file)["write"] = write  # This also reaches the handlers and libraries that hold the stream already.
+    return reasons
 
 
 def _apply_variables() -> None:
