@@ -6,7 +6,6 @@ import os
 import shlex
 import subprocess
 import sys
-from itertools import count
 from pathlib import Path
 
 import pytest
@@ -61,7 +60,6 @@ def check_failure(done: Done, target: str) -> None:
     errors = [line for line in done.stderr.splitlines() if "dmtl: error: " in line]
     assert "Traceback" not in done.stderr
     assert (done.code, len(errors)) == ((5, 1) if done.code or target == "stdout" else (0, 0))
-    assert "Try:" not in done.stderr
     assert not (done.code and target == "stderr")
     assert all("cannot write to " in line and "No space left on device" in line for line in errors)
 
@@ -90,6 +88,7 @@ def test_no_failed_write_loses_a_run(tmp_path, command, duration, stride):
         done = dmtl_with_fault(fault, *COMMANDS[command], "--out", str(folder))
         print(number, fault.target, done.stderr)
         assert fault.target
+        assert "Try:" not in done.stderr
         if not (fault.is_lasting and fault.target in ("stdout", "stderr")):  # Otherwise no message gets through.
             check_failure(done, fault.target)
         if done.code and fault.target not in ("stdout", "stderr"):
@@ -151,12 +150,9 @@ def test_no_failed_write_of_a_real_rank_loses_a_run(mpirun, shared_job, tmp_path
     folder, done, writes = run_job(0)
     assert done.code == 0, done.stderr
     expected = read_result(folder, "run")
-    # The rank that claims the folder has more writes, and that is another one from job to job.
-    for number in count(1) if stride else (3, len(writes) // 2):
+    for number in range(1, len(writes) + 1) if stride else (len(writes) // 4, len(writes) // 2):
         folder, done, writes = run_job(number)
-        if number > len(writes):
-            if any("config.toml" in target for _, target in writes) or number > 80:
-                break
+        if number > len(writes):  # The first process to write to a file creates it, so the number of writes varies.
             continue
         target = writes[number - 1][1]
         print(number, target, done.stderr)

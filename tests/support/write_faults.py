@@ -149,7 +149,9 @@ def _run_rank(folder: str, rank: str, number: str, duration: str, *arguments: st
     from dmtl.runtime.mpi.launchers import detect_launcher
 
     sys.argv[1:] = arguments
-    if detect_launcher().rank != int(rank):
+    if own_rank := detect_launcher().rank:  # Rank 0 wins the race for the folder, and writes the common files.
+        patch("dmtl.runtime.run_files.claim_start", return_value=own_rank).start()
+    if own_rank != int(rank):
         main()
     with open(f"{folder}.writes", "w", buffering=1) as log:
 
