@@ -60,6 +60,13 @@ for name, call in calls.items():
     call()
     assert (counts, count()) == ({int(sys.argv[1])}, [3]), (name, counts, count())
 """
+SCREEN = """
+from threadpoolctl import threadpool_info
+
+def screen(vectors):
+    assert {library["num_threads"] for library in threadpool_info()} == {1}
+    return vectors.mean(axis=0)
+"""
 OWN_LOOP = """
 import dmtl
 
@@ -110,15 +117,19 @@ def test_a_loop_of_the_user_keeps_its_threads_and_is_told_once_what_to_export(mp
 
 @pytest.mark.mpi
 def test_each_rank_of_the_command_has_one_thread(mpirun, tmp_path):
-    (tmp_path / "own.py").write_text(
-        "from threadpoolctl import threadpool_info\n"
-        "def screen(vectors):\n"
-        "    assert {library['num_threads'] for library in threadpool_info()} == {1}\n"
-        "    return vectors.mean(axis=0)\n"
-    )
+    (tmp_path / "own.py").write_text(SCREEN)
     run = ("run", "--rounds", "1", "--screen", f"{tmp_path}/own.py:screen", "--out", str(tmp_path / "run"))
     done = mpirun(3, "-m", "dmtl", *run, before=WITHOUT_VARIABLES, launcher=("--bind-to", "none") * mpirun.open_mpi)
     assert done.returncode == 0, done.stderr
+
+
+def test_each_worker_of_the_command_for_studies_has_one_thread(tmp_path):
+    (tmp_path / "own.py").write_text(SCREEN)
+    study = "study --data synthetic:tasks=3 --rounds 1 --seeds 2 --over screen=own.py:screen --jobs 2 --out study"
+    command = [*WITHOUT_VARIABLES, sys.executable, "-m", "dmtl", *study.split()]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, done.stderr
+    assert "AssertionError" not in done.stderr
 
 
 def test_dmtls_variable_wins_over_that_of_a_blas_library(monkeypatch):
