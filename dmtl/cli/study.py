@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 from dmtl.cli._console import format_bytes, format_count, print_notice
@@ -189,7 +190,7 @@ def compute_study(
     if quiet:
         return
     _print_run_notes(grid, results, [*warnings, *advise_on_study(grid.list_results(results))])
-    print_notice(f"results are in {path / RESULTS_FILE}; see: dmtl report {path}")
+    print_notice(f"results are in {path / RESULTS_FILE}; see: dmtl report {quote(str(path))}")
     if table:
         print_notice(f"the table is in {path / 'table.csv'} and table.tex")
         if (path / "figure.pdf").exists():

@@ -23,6 +23,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
+from shlex import quote
 from signal import Signals
 from typing import Any, NoReturn, Protocol, TypeVar
 
@@ -270,7 +271,7 @@ class Backend(ABC):
 
     def describe_stop(self, round: int) -> str:
         """Return a message that says how to resume a run that a signal has stopped."""
-        command = f"{self.launcher}dmtl run --resume {locate_run_folder(self.plan.config)}"
+        command = f"{self.launcher}dmtl run --resume {quote(str(locate_run_folder(self.plan.config)))}"
         return f"stopped by {Signals(self.signal).name} after {round} rounds; go on with: {command}"
 
     def build_timeline(self) -> dict[str, Any]:

@@ -8,6 +8,7 @@ neighbours then miss them and do the same, so no rank keeps a model that a missi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from shlex import quote
 from typing import TYPE_CHECKING, cast
 
 from dmtl.algorithms import wrappers
@@ -106,7 +107,7 @@ class Deaths:
         run.note("halted", round=round)
         if self._files and not self._files.is_first_to_report("halted"):
             return
-        resume_command = f"dmtl run --resume {self._files.folder}" if self._files else ""
+        resume_command = f"dmtl run --resume {quote(str(self._files.folder))}" if self._files else ""
         if self.halt_reason:
             reason = f"{self.halt_reason}, and {self._handling.obstacle}"
             resume_command = resume_command if plan.config.checkpoint_every else ""
