@@ -9,7 +9,8 @@ import sys
 import time
 import traceback
 import warnings
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     import click
@@ -24,6 +25,8 @@ _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 def main() -> None:
     """Run the command line; if this rank alone fails, print the error and end the whole job."""
     began = time.process_time()
+    _guard_stream("stderr")  # A log on a full disk must not end a run.
+    output_errors = _guard_stream("stdout")
     _apply_variables()
     # OpenBLAS computes unused lanes of some float32 products, which may overflow; nodes check for finite models
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
@@ -45,7 +48,32 @@ def main() -> None:
         )
     except BaseException as error:
         code = _fail(error, began)
+    with suppress(BrokenPipeError):
+        print(end="", flush=True)
+    if output_errors:
+        _say(f"error: cannot write to standard output: {min(output_errors)}. Send it elsewhere.")
+        code = code or 5
     sys.exit(code)
+
+
+def _guard_stream(name: str) -> set[str]:
+    """Let "stdout" or "stderr" of ``sys`` drop what it cannot write, and return the set that collects the reasons."""
+    buffer = getattr(getattr(sys, name), "buffer", None)
+    file: Any = getattr(buffer, "raw", buffer)
+    reasons = set[str]()
+
+    def write(content: Any) -> Any:
+        try:
+            return type(file).write(file, content) if content else 0
+        except OSError as error:
+            if name == "stdout" and isinstance(error, BrokenPipeError):  # This ends 'dmtl watch | head'.
+                raise
+            reasons.add(str(error.strerror))
+            return len(content)
+
+    if isinstance(file, io.FileIO):
+        vars(file)["write"] = write  # This also reaches the handlers and libraries that hold the stream already.
+    return reasons
 
 
 def _apply_variables() -> None:
@@ -54,13 +82,14 @@ def _apply_variables() -> None:
     from dmtl.core.errors import ConfigError
 
     try:
-        threads = read_thread_count(default=1)
+        threads = read_thread_count(default=0)
         read_start_limit(default=0)
     except ConfigError as error:
         _say(f"error: {error}")
         sys.exit(error.exit_code)
     for name in _THREADS:  # before numpy is imported; by default each rank would use all cores
-        os.environ.setdefault(name, str(threads))
+        if not os.environ.get(name) or (threads and name != "OMP_NUM_THREADS"):  # That one also serves PyTorch.
+            os.environ[name] = str(threads or 1)
 
 
 def _fail(error: BaseException, began: float | None = None) -> int:
@@ -107,6 +136,8 @@ def _suggest(error: Exception, began: float) -> str:
     from dmtl.runtime.mpi.world import detect_launcher
 
     if len(sys.argv) < 2 or not isinstance(error, click.UsageError | ConfigError | ResultsError):
+        return ""
+    if isinstance(error, ResultsError) and isinstance(error.__cause__, OSError):  # No option mends the disk.
         return ""
     processes = max(2, detect_launcher().size) if detect_launcher().is_parallel else 1
     return suggest_command(cli.commands.get(sys.argv[1]), sys.argv[2:], began, processes)

@@ -67,7 +67,7 @@ DEFAULT_RESTARTS = 10
 MAX_RETRIES = 2
 """The number of times in a row that a run is queued again after it has failed without a new checkpoint."""
 
-_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "DMTL_THREADS")
 _RANK_VARIABLES = (*_THREAD_VARIABLES, "MPI4PY_LIBMPI")
 """The variables that ranks need on all nodes. Open MPI does not forward the environment when it starts ranks by ssh."""
 _MEMORY_DIRECTIVE = re.compile(r"(^|\s)--mem(-per-[cg]pu)?[=\s]|(\b|^-l)p?v?mem\s*=")
@@ -88,7 +88,8 @@ out={out}
 # By this hash the job refuses the folder if another experiment has taken it in the meantime.
 export {experiment}
 checkpoints() {{ printf "%s " "$out"/*.*.*.tar; }}
-before=$(checkpoints)
+last_round() {{ checkpoints | grep -aoE '[0-9]+[.]tar ' | sort -n | tail -n 1 | cut -d . -f 1; }}
+before=$(checkpoints) round_before=$(last_round)
 if [ -e "$out/config.toml" ]; then
     set -- run{trust} --resume "$out"
 else
@@ -103,13 +104,14 @@ rm -f "$count"
 if [ "$code" -eq 0 ] && grep -qs '"event": "end"' "$out"/*.jsonl; then
 {summary}    exit 0
 fi
-[ -z "$cancelled" ] || exit $((code ? code : 1))
-if [ "$(checkpoints)" != "$before" ]; then
+# Wrong input (2), divergence (3) and an unusable folder (5) would recur. Any other failure may be a lost node.
+[[ -z $cancelled && $code != [235] ]] || exit $((code ? code : 1))
+# The others save when one rank fails, so after a failure only a later round is progress.
+if [[ -n $warned && $(checkpoints) != "$before" ]] || ((10#0$(last_round) > 10#0$round_before)); then
     {again}
 elif [ -n "$warned" ]; then
     echo "dmtl: the time is over without a new checkpoint, so the job is not queued again. Give a longer --time." >&2
-# Wrong input (2), divergence (3) and an unusable folder (5) would recur. Any other failure may be a lost node.
-elif [[ $code != [235] ]] && ((retries < {retries})); then
+elif ((retries < {retries})); then
     echo "dmtl: the job has failed without a new checkpoint, perhaps by a lost node, and is queued again." >&2
     echo $((retries + 1)) > "$count" && {again}
 fi
@@ -481,7 +483,7 @@ def _build_header(
         *scheduler.format_user_directives(job),
         "",
         f"cd {shlex.quote(str(Path.cwd()))} || exit",
-        *filter(None, [scheduler.environment]),
+        *filter(None, [scheduler.environment(job)]),
         *(f"module load {module} || exit" for module in job.modules),
         f"export {' '.join(f'{name}={threads}' for name in _THREAD_VARIABLES)}",
         *(
