@@ -38,8 +38,9 @@ def is_built_in(screen: object) -> bool:
 
 
 def name_screen(screen: object) -> str:
-    """Return the words by which an error names a user's screen."""
-    return f"the screen {type(screen).__name__!r}"
+    """Return the words by which an error names a user's screen, with its budget, which dmtl may have chosen."""
+    budgets = [f" with {name}={value}" for name in ("b", "f") if type(value := getattr(screen, name, None)) is int]
+    return f"the screen {type(screen).__name__!r}{''.join(budgets[:1])}"
 
 
 def call_screen(screen: Any, rows: Mat, weights: Any, memory: Any, task: Any, view: Any) -> Mixed:
@@ -48,7 +49,12 @@ def call_screen(screen: Any, rows: Mat, weights: Any, memory: Any, task: Any, vi
         return cast(Mixed, screen(rows, weights, memory, task, view))
     from dmtl.core._user_seeds import call_seeded  # Other runs need not load it.
 
-    result: Mixed = call_seeded(lambda: screen(rows, weights, memory, task, view), view, "screen")
+    try:
+        result: Mixed = call_seeded(lambda: screen(rows, weights, memory, task, view), view, "screen")
+    except Exception as error:  # The user's code may raise anything, and its callers may expect that type.
+        if not isinstance(error, ConfigError):
+            error.add_note(f"in {name_screen(screen)}, on rows of the shape {rows.shape}")
+        raise
     value: Any = getattr(result, "value", result)
     if isinstance(value, list) and all(map(np.isscalar, value)):
         value = np.array(value)
@@ -81,13 +87,15 @@ def check_finite(screen: object, rows: Mat, output: Any, memory: Any) -> None:
 class FiniteGuard:
     """The caller of a user's screen on one rank, which keeps its own vector if the result is not finite.
 
-    Its records serve only warnings and errors, so no checkpoint needs them.
+    Its records serve only notes, warnings and errors, so no checkpoint needs them.
     """
 
     def __init__(self, screen: Any) -> None:
         self._screen = screen
         self._failures = 0
         self._has_worked = False
+        self.has_trust = True
+        """False once the screen has returned a plain vector."""
         self.complaint = ""
         """A clause on the last result that was not finite, or an empty string."""
 
@@ -102,6 +110,7 @@ class FiniteGuard:
                 self.check_failures(_MAX_FAILURES)
             return Mixed(rows[0].copy(), np.zeros(len(rows) - 1), error.memory)
         self._has_worked |= is_first_test
+        self.has_trust &= type(result) is not Unjudged
         return result
 
     def check_failures(self, limit: int) -> None:

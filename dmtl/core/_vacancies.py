@@ -12,6 +12,9 @@ as a missing one, because an attacker would stay silent if sending it were a dis
 On a time-varying graph the neighbours of a round are those whose links were drawn. No attacker can influence the draw,
 so the other links carry no missing messages. There are two exceptions. A screen with a budget always has the slots
 that its budget needs. And a method that screens stored messages of undrawn links has a slot for every link.
+
+So the rows of a screen depend on what it declares. With the setting ``equal_screens`` every slot of every link is
+filled, and they do not.
 """
 
 from __future__ import annotations
@@ -28,16 +31,18 @@ __all__ = ["Vacancies"]
 class Vacancies:
     """The choice of slots to fill for one screen. They are the first slots without a valid message.
 
-    With ``follows_draws``, a link whose mixing weight is 0 was not drawn in this round.
+    With ``follows_draws``, a link whose mixing weight is 0 was not drawn in this round. Without a ``screen``, all
+    slots are filled.
     """
 
-    __slots__ = ("_copies", "_follows_draws", "_least", "_screen")
+    __slots__ = ("_follows_draws", "_least", "_screen", "copies")
 
-    def __init__(self, screen: Screen, follows_draws: bool = False) -> None:
+    def __init__(self, screen: Screen | None, follows_draws: bool = False) -> None:
         self._screen = screen
         self._follows_draws = follows_draws
         self._least = screen.least_neighbours() if isinstance(screen, Screen) else 0
-        self._copies: dict[tuple[int, int], int] = {}
+        self.copies: dict[tuple[int, int, int], int] = {}
+        """The result of ``count_copies`` for all arguments that have occurred. A study compares these records."""
 
     def count_slots(self, active_links: int, links: int) -> int:
         """Return the number of slots of a rank in a round in which ``active_links`` of its ``links`` were drawn.
@@ -46,30 +51,32 @@ class Vacancies:
         """
         return min(max(active_links, self._least), links)
 
-    def count_copies(self, neighbours: int, message_count: int) -> int:
+    def count_copies(self, links: int, active_links: int, message_count: int) -> int:
         """Count the copies of the rank's own vector that the screen needs beside ``message_count`` valid messages.
 
-        Without any valid message the count is 0.
+        Without any valid message a screen needs none.
         """
-        key = neighbours, message_count
-        if key not in self._copies:
+        key = links, active_links, message_count
+        if key not in self.copies:
+            slots = self.count_slots(active_links, links)
             # A screen without the base class states nothing, so all its slots are filled.
-            sizes = range(message_count, neighbours) if isinstance(self._screen, Screen) else ()
-            sufficient_sizes = (rows for rows in sizes if self._screen._holds_with(rows, neighbours, message_count))
-            self._copies[key] = next(sufficient_sizes, neighbours) - message_count if message_count else 0
-        return self._copies[key]
+            if isinstance(screen := self._screen, Screen):
+                sizes = range(message_count, slots)
+                slots = next((rows for rows in sizes if screen._holds_with(rows, slots, message_count)), slots)
+            self.copies[key] = slots - message_count if message_count or screen is None else 0
+        return self.copies[key]
 
     def choose_slots(self, valid: Mask, weights: Vec) -> Mask | None:
         """Return a mask (k,) of the slots that one rank fills, or None if it fills none.
 
         ``weights`` are the round's mixing weights.
         """
-        slots = len(valid)
+        active_links = len(valid)
         if self._follows_draws:
             is_drawn = weights[1:] != 0
             if not (valid & ~is_drawn).any():
-                slots = self.count_slots(int(np.count_nonzero(is_drawn)), slots)
-        copies = self.count_copies(slots, int(np.count_nonzero(valid)))
+                active_links = int(np.count_nonzero(is_drawn))
+        copies = self.count_copies(len(valid), active_links, int(np.count_nonzero(valid)))
         if not copies:
             return None
         is_vacant = ~valid
@@ -87,20 +94,22 @@ class Vacancies:
             return None
         owners = links.owners[vacant_slots]
         missing_counts = np.bincount(owners, minlength=len(links.lengths))
-        slots = links.lengths
+        active_counts = links.lengths
         if self._follows_draws:
             is_drawn = links.flatten(weights[1:]) != 0
-            drawn_counts = np.bincount(links.owners[is_drawn], minlength=len(slots))
-            has_stored = np.bincount(links.owners[valid & ~is_drawn], minlength=len(slots)) > 0
-            slots = np.where(has_stored, slots, np.minimum(np.maximum(drawn_counts, self._least), slots))
-        # Few ranks differ in their numbers of neighbours and of messages, so the screen is asked once for each pair.
+            drawn_counts = np.bincount(links.owners[is_drawn], minlength=len(links.lengths))
+            has_stored = np.bincount(links.owners[valid & ~is_drawn], minlength=len(links.lengths)) > 0
+            active_counts = np.where(has_stored, links.lengths, drawn_counts)
+        # Few ranks differ in their numbers of links and of messages, so the screen is asked once for each case.
         base = int(links.lengths.max()) + 1
-        pairs = slots * base + links.lengths - missing_counts
-        distinct_pairs = find_unique(pairs)
-        copies = np.array([self.count_copies(*divmod(pair, base)) for pair in distinct_pairs.tolist()])
+        cases = (links.lengths * base + active_counts) * base + links.lengths - missing_counts
+        distinct_cases = find_unique(cases)
+        copies = np.array(
+            [self.count_copies(case // base**2, case // base % base, case % base) for case in distinct_cases.tolist()]
+        )
         if not copies.any():
             return None
-        ends = missing_counts.cumsum() - missing_counts + copies[distinct_pairs.searchsorted(pairs)]
+        ends = missing_counts.cumsum() - missing_counts + copies[distinct_cases.searchsorted(cases)]
         is_filled = np.zeros(len(valid), bool)
         is_filled[vacant_slots] = np.arange(len(vacant_slots)) < ends[owners]
         return is_filled

@@ -85,6 +85,17 @@ class Rule:
         """A read-only vector of ones, which stands for full trust in every neighbour."""
         self.ones.flags.writeable = False
 
+    def ignore_declarations(self) -> None:
+        """Treat the screen like any other: the local vector replaces each missing message, and no trust drops one."""
+        self.vacancies = None if self.linear else Vacancies(None)
+        self.renormalises = False  # A weighted sum then equals that of filled slots.
+        self.selects_neighbours = False
+
+    def summarise_calls(self) -> dict[str, Any]:
+        """Return the counts of filled slots so far and whether the screen has given trust, in the types of JSON."""
+        copies = [[*case, count] for case, count in self.vacancies.copies.items()] if self.vacancies else []
+        return {"copies": copies, "has_trust": not self.guard or self.guard.has_trust}
+
     def tasks(self, model: Any, view: View) -> Sequence[Task]:
         """Return the task on which a screen judges each vector of a message. ``model`` is the method's state."""
         if self.divides_rows:

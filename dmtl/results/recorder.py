@@ -296,6 +296,8 @@ def write_final_results(
             results["alone"] = baseline
         if influence := influences.get(state.view.rank):
             results["influence"] = asdict(influence)
+        if plan.config.transport in ("sync", "async"):  # A study with --mpi cannot ask these nodes itself.
+            results["screen"] = node.rule.summarise_calls()
         return {"event": "end", "round": state.view.round, **results, "seconds": seconds}
 
     with translate_write_errors(files.folder):

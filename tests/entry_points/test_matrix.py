@@ -202,6 +202,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "curve_rows",
         "rank_order",
         "strict_scales",
+        "equal_screens",
         "tune_folds",
         "personalise",
         "planning",

@@ -147,6 +147,8 @@ class TensorChannel:
             links,
             dtype,
         )
+        if plan.config.equal_screens:
+            node.rule.ignore_declarations()
         self.node = apply_sums_setting(node, plan.config.sums)
         self.view = self.node.view
         """The node's view of the network, with the current round and trust."""
