@@ -59,12 +59,12 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     """Return the kind of vectors that a method sends at the optimum of a trial task, among identical neighbours."""
     matches = []
     try:
-        node = Node(topology.view(0), _build_trial_task(), method, Average())
+        node = _build_trial_node(method, topology, Average())
         state = node.start(_OPTIMUM.copy())
         neighbour_count = len(state.view.sources)
         for _ in range(_ROUNDS):
             model = state.model.x
-            messages = np.reshape(method.send(state.model, state.view), (-1, *node.message_shape))
+            messages = np.reshape(node.algorithm.send(state.model, state.view), (-1, *node.message_shape))
             distances = np.linalg.norm(messages[..., : len(model)] - model, axis=-1)
             matches.append((distances < _TOLERANCE * np.linalg.norm(model)).all(axis=0))
             echoed_messages = np.tile(messages[0], (1 + neighbour_count, 1, 1))
@@ -77,10 +77,14 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     return Payload.MODELS if is_model.all() else Payload.MODEL_FIRST
 
 
-def _build_trial_task() -> Task:
+def _build_trial_node(method: Algorithm[Any], topology: Topology, screen: Screen) -> Node:
+    """Return a node with the trial task. As in a run, its method gets the default step size if it has none."""
     features = np.tile(np.eye(len(_OPTIMUM)), (2, 1))
     targets = features @ _OPTIMUM
-    return LeastSquares(l2=0.0, bias=False).build(Dataset(features, targets, features, targets, features, targets))
+    task = LeastSquares(l2=0.0, bias=False).build(Dataset(features, targets, features, targets, features, targets))
+    if method.common_step and method._unwrap().step_size is None:
+        method = method.with_smoothness(task.smoothness * method.gain(task))
+    return Node(topology.view(0), task, method, screen)
 
 
 class _OwnVector(Screen):
@@ -98,12 +102,12 @@ def bypasses_aggregate(method: Method, topology: Topology) -> bool:
         return True
     models = []
     with suppress(Exception):  # The method may need its own kind of task, and then its declaration counts.
-        node = Node(topology.view(0), _build_trial_task(), method, _OwnVector())
+        node = _build_trial_node(method, topology, _OwnVector())
         for offset in (0.0, 0.1):
             state = node.start(_OPTIMUM.copy())
             ages = np.zeros(len(state.view.sources), np.int64)
             for _ in range(_ROUNDS):
-                message = np.reshape(method.send(state.model, state.view), (-1, *node.message_shape))[0]
+                message = np.reshape(node.algorithm.send(state.model, state.view), (-1, *node.message_shape))[0]
                 state = node.step(state, make_inbox(np.array([message, *[message + offset] * len(ages)]), ages))
             models.append(state.model.x.copy())
     return len(models) == 2 and not np.array_equal(models[0], models[1])
