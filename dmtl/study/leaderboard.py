@@ -110,7 +110,8 @@ class Screens(Board):
         """Return the sentences that explain the numbers in the cells."""
         return (
             f"Test error of the honest ranks under the worst of {len(self.list_attacks())} attacks; (r): on a "
-            f"random graph. Two ranks are Byzantine."
+            f"random graph. Two ranks are Byzantine. All runs pin format=19 and truthful_scales=false, under which "
+            "attackers report false scales; the defaults give errors up to 28 % lower."
         )
 
 
@@ -139,19 +140,16 @@ def list_board_attacks() -> list[str]:
 def add_board_settings(kind: str, name: str) -> str:
     """Return the spec of a screen or an attack with its settings for the leaderboard.
 
-    These are its ``REQUIRED_SETTINGS``, or else for a screen the number of Byzantine ranks as b or f. A spec that has
-    settings stays as it is, and the parts of a chain A+B are completed one by one.
+    A bare name gets its ``REQUIRED_SETTINGS``. Each part of a screen A+B that leaves its budget b or f open gets the
+    number of Byzantine ranks, whoever wrote it.
     """
-    from dmtl.experiment.registry import list_component_names
-    from dmtl.experiment.specs import get_setting_types
+    from dmtl.experiment._defence.budget import list_unset_budgets
+    from dmtl.experiment.specs import parse_screen_chain
 
-    if "+" in name:
-        return "+".join(add_board_settings(kind, part) for part in name.split("+"))
-    if ":" in name:
-        return name
-    kind = "pre-screen" if kind == "screen" and name in list_component_names("pre-screen") else kind
-    budget = ",".join(
-        f"{key}={BYZANTINE}" for key in ("b", "f") if kind != "attack" and key in get_setting_types(kind, name)
-    )
-    settings_text = REQUIRED_SETTINGS.get(name, budget)
-    return f"{name}:{settings_text}" if settings_text else name
+    parts = [f"{part}:{REQUIRED_SETTINGS[part]}" if part in REQUIRED_SETTINGS else part for part in name.split("+")]
+    if kind != "attack":
+        specs = parse_screen_chain("+".join(parts), kind)
+        for index, budget_name in enumerate(list_unset_budgets(specs)):
+            if budget_name:
+                parts[index] += f"{',' if len(specs[index]) > 1 else ':'}{budget_name}={BYZANTINE}"
+    return "+".join(parts)
