@@ -36,9 +36,11 @@ class FunctionAttack(Rushing):
         return copy_for_rank(self._function)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        function = partial(call_function, self, memory, **collect_arguments(self, view, Purpose.ATTACK))
+        is_honest = mark_honest_sources(inbox, view)
+        received = inbox.messages[is_honest]
+        weights = view.weights[1:][is_honest] if len(received) else view.weights[:1]
+        function = partial(call_function, self, memory, **collect_arguments(self, view, Purpose.ATTACK, weights))
         malicious = outbox.copy()
-        received = inbox.messages[mark_honest_sources(inbox, view)]
         victims = {row: received[index] for row, index in list_honest_targets(inbox, view)}
         for slot in range(outbox.shape[1] if outbox.size else 0):
             rows = received[:, slot] if len(received) else outbox[:1, slot]

@@ -33,7 +33,7 @@ class FunctionScreen(Screen):
         if len(rows) == 1:
             return rows[0]
         try:  # The function may sort its rows in place.
-            return call_function(self, memory, rows, **collect_arguments(self, view, Purpose.SCREEN))
+            return call_function(self, memory, rows, **collect_arguments(self, view, Purpose.SCREEN, weights))
         except Exception as error:  # The user's code may raise anything.
             raise ConfigError(
                 f"{name_screen(self)} failed on rows of the shape {rows.shape}, {type(error).__name__}: {error}."
@@ -66,9 +66,12 @@ class _RankCopy:
         return _RankCopy(function)
 
 
-def collect_arguments(adapter: Any, view: View, purpose: Purpose) -> dict[str, Any]:
-    """Return the keyword arguments of an adapter's function: its settings, and a generator if ``rng`` has no value."""
+def collect_arguments(adapter: Any, view: View, purpose: Purpose, weights: Vec) -> dict[str, Any]:
+    """Return a function's keyword arguments: its settings, and those of rng, weights and round that have no value."""
     arguments = {name: getattr(adapter, name) for name in adapter._keywords}
+    for name, value in (("weights", weights.copy()), ("round", view.round)):
+        if name in adapter._open_names and arguments[name] is None:
+            arguments[name] = value
     return arguments | {"rng": view.rng(purpose)} if adapter._takes_rng and arguments.get("rng") is None else arguments
 
 

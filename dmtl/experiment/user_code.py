@@ -74,10 +74,11 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
     """
     if kind not in BASES:
         return cls
-    if kind in ("screen", "attack") and callable(cls) and not isinstance(cls, type | Screen | PreScreen | Attack):
-        from dmtl.experiment._function_component import make_function_class  # Other runs need not load it.
+    if kind in ("screen", "attack"):  # Other runs need not load this module.
+        from dmtl.experiment._function_component import is_rule_of_rows, make_function_class
 
-        return make_function_class(kind, cls, path, {})
+        if is_rule_of_rows(cls):
+            return make_function_class(kind, cls, path, {})
     if not isinstance(cls, type):
         raise ConfigError(f"the {kind} {path!r} is no class. Name a class. {_refer_to_docs(BASES[kind][0])}")
     is_plain_task = kind == "task" and not hasattr(cls, "build")
