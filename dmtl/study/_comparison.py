@@ -11,37 +11,47 @@ because their label shows that value. This needs no knowledge of a setting, so o
 named without new code. Settings of different methods cannot be compared by name, so the outline also has the training
 that they amount to. It also has the planner's decisions that overrule a stated value. These make a label false, so they
 are always reported.
+
+Rivals are runs that differ only in their method and screen. The outline records how the rounds treated the screen, and
+a note names any budget, rows or trust in which rivals differ. Rows are compared only for numbers of links and messages
+that both rivals have met, since runs of different lengths meet different ones.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from itertools import combinations, compress
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from inspect import isfunction
+from itertools import combinations, compress, permutations
 from operator import not_
 from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
 
+from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.node import Node, NodeState
+from dmtl.experiment._defence.bounds import has_local_start
 from dmtl.experiment._defence.safeguard import format_screens
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import get_setting_types
+from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.specs import BUDGET_KEYS, get_setting_types
 from dmtl.results.report.reader import format_spec
 from dmtl.study._training import BY_CURVATURE, OWN_SOLVER, summarise_training
 
 __all__ = [
     "MARKED_TEST_ROWS",
     "NO_OUTLINE",
+    "SCREENING",
     "Note",
     "Outline",
     "Planned",
     "describe_differences",
     "drop_common_settings",
+    "has_own_code",
     "list_replacements",
     "name_affected_cells",
     "outline_config",
@@ -53,6 +63,8 @@ Outline = Mapping[str, Mapping[str, str]]
 NO_OUTLINE: Outline = {}
 MARKED_TEST_ROWS = "as marked in the data"
 """The value of ``test`` in the outline of a run whose data bring their own split."""
+SCREENING = "screening"
+"""The owner under which an outline has the treatment of its screen. Releases up to 0.20.0 did not record it."""
 Labels = Mapping[str, str]
 """The values of the settings that a study varies."""
 _Cell = tuple[tuple[str, str], ...]
@@ -69,7 +81,8 @@ _ABSENT = "none"
 _IGNORED_SETTINGS = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
 """The settings that are not compared, because they change no model, pair the runs, or have their own mark in a cell."""
 _CAPS = ("cap of pdmm", "cap of dadmm")
-_CAP_TEXT = "A screen switches on this cap, with which each rank keeps its own model."
+_CAP_TEXT = "A screen switches on this cap, with which each rank keeps its own model. A stated cap applies to all."
+_EQUAL_SCREENS_ADVICE = "To treat all screens alike, add --set equal_screens=true."
 _STEP_SETTINGS = ("step_size", "rho", "sigma")
 _MAX_LISTED_VALUES = 4
 """The largest number of numeric values that a note lists. If there are more, it gives the smallest and the largest."""
@@ -127,13 +140,18 @@ def outline_config(config: Config, **measurements: Any) -> dict[str, dict[str, s
     return outline
 
 
-def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int) -> Outline:
+def outline_run(
+    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int, ends: Iterable[Mapping[str, Any]] = ()
+) -> Outline:
     """Return the outline of a run that has ended in ``states`` after the given number of ``rounds``.
 
     Besides the settings, it has the planner's overruling decisions and, if there are ``states``, the training.
+    If other processes have computed the rounds, ``ends`` are their 'end' events.
     """
     test = MARKED_TEST_ROWS if plan.config.test and plan.pool.test is not None else plan.config.test
     outline = outline_config(plan.config, rounds=rounds, test=test)
+    calls = [end["screen"] for end in ends if "screen" in end] or [node.rule.summarise_calls() for node in nodes]
+    outline[SCREENING] = _outline_screening(plan, nodes[0], calls)
     if replacements := {
         decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
     }:
@@ -152,6 +170,31 @@ def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], 
     if step_sizes:  # A rank whose loss is too steep for the common step takes a shorter one.
         outline[f"algorithm {format_method_name(plan.config.algorithm)}"]["step_size"] = _format_value(max(step_sizes))
     return outline
+
+
+def _outline_screening(plan: Plan, node: Node, calls: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Return the copies of the own vector that the screen got for each LINKS/ACTIVE/VALID, and the use of its trust."""
+    cases = sorted({tuple(case) for summary in calls for case in summary["copies"]})
+    screening = {f"{links}/{active}/{valid}": str(copies) for links, active, valid, copies in cases if valid < links}
+    function = getattr(getattr(plan.screen, "screen", plan.screen), "_function", None)
+    if function is not None and not isfunction(function):  # Without other rows, an object cannot update its state.
+        screening |= {f"{links}/{active}/0": "-1" for links, active, valid, copies in cases if not valid + copies}
+    if node.rule.linear and node.rule.renormalises:  # Any other average gives the same result as with filled slots.
+        screening["any"] = "0"
+    if has_auto_strength(plan.method):
+        screening["trust"] = "not read"
+        if node.rule.selects_neighbours and all(summary["has_trust"] for summary in calls):
+            screening["trust"] = "read"
+        elif node.rule.selects_neighbours and (
+            has_local_start(plan.config, plan.method, plan.screen) or not getattr(node.task, "has_noise", True)
+        ):
+            screening["trust"] = "missing"  # The last step and classifiers still allow for dropped neighbours.
+    return screening
+
+
+def has_own_code(outline: Outline, key: str) -> bool:
+    """Return whether the "algorithm" of a run, or the last part of its "screen", does not come with dmtl."""
+    return outline[_RUN_OWNER][key].rpartition("+")[2] not in BUILTIN[key]
 
 
 def drop_common_settings(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
@@ -182,7 +225,7 @@ def list_replacements(outline: Outline) -> list[str]:
 
 def describe_differences(runs: Sequence[Planned]) -> list[Note]:
     """Return notes on overruled settings, on unrequested differences between the runs, and on unequal training."""
-    notes = [*_describe_choices(runs), *_describe_replacements(runs)]
+    notes = [*_describe_choices(runs), *_describe_replacements(runs), *_describe_screening(runs)]
     names = dict.fromkeys(
         (owner, key) for run in runs for owner, owner_settings in run.taken.items() for key in owner_settings
     )
@@ -190,7 +233,9 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
         path = f"{owner.partition(' ')[0]}.{key}" if owner else key
         values = [(run, run.taken[owner].get(key, _ABSENT)) for run in runs if owner in run.taken]
         seed_value_pairs = [(run.seed, value) for run, value in values if path not in run.taken.get(_REPLACED, ())]
-        if owner in (_TRAINING, _REPLACED) or not _has_difference_within_group(seed_value_pairs):
+        # The note on the setup names false scales.
+        is_described = owner in (_TRAINING, _REPLACED, SCREENING) or path == "truthful_scales"
+        if is_described or not _has_difference_within_group(seed_value_pairs):
             continue
         explained = [path in run.left_to_auto or run.asked.get(owner, {}).get(key) == value for run, value in values]
         unstated_runs = [*compress(values, map(not_, explained))]
@@ -202,6 +247,95 @@ def describe_differences(runs: Sequence[Planned]) -> list[Note]:
             remedy = _CAP_TEXT if setting in _CAPS else _advise_equal_steps(owner, key, unstated_runs)
             notes.append(Note(f"{text} {remedy}") if remedy else Note(text, False, setting))
     return [*notes, *_describe_training([run for run in runs if _TRAINING in run.taken])]
+
+
+def _describe_screening(runs: Sequence[Planned]) -> Iterator[Note]:
+    """Yield a note each if rivals differ in the budget of their screens, in their rows, or in the use of the trust."""
+    rivals = defaultdict[Hashable, list[Planned]](list)
+    for run in runs:
+        rivals[_identify_rivals(run)].append(run)
+
+    def select_runs(is_unlike: Callable[[Planned, Planned], bool]) -> tuple[list[Planned], list[Labels]]:
+        """Return the runs that are unlike some rival, and the labels of the others."""
+        pairs = (pair for group in rivals.values() for pair in permutations(group, 2))
+        selected = {id(run): run for run, rival in pairs if is_unlike(run, rival)}
+        return [*selected.values()], [run.labels for run in runs if id(run) not in selected]
+
+    selected_runs, other_labels = select_runs(_has_other_budget)
+    if selected_runs:
+        budgets = [(run.labels, budget) for run in selected_runs for budget in _read_budgets(run.taken).values()]
+        smallest = min((budget for _, budget in budgets), key=int)
+        names = [
+            name for run in selected_runs for name, budget in _read_budgets(run.taken).items() if budget != smallest
+        ]
+        yield Note(
+            f"Cells differ in the budget of their screens: {_describe_values(budgets, other_labels)}. To make them "
+            f"equal, state one for all, as in --screen {names[0]}={smallest}."
+        )
+    selected_runs, other_labels = select_runs(_has_more_copies)
+    if selected_runs:
+        cells = name_affected_cells((run.labels for run in selected_runs), other_labels)
+        yield Note(
+            f"Cells differ in the rows that their screens got where messages were missing: more copies of a rank's own "
+            f"vector for {cells}. {_EQUAL_SCREENS_ADVICE}"
+        )
+    selected_runs, other_labels = select_runs(_has_other_trust)
+    if selected_runs:
+        values = _describe_values([(run.labels, run.taken[SCREENING]["trust"]) for run in selected_runs], other_labels)
+        yield Note(
+            f"Cells differ in whether strength=auto read their screen's trust: {values}. {_EQUAL_SCREENS_ADVICE}"
+        )
+    if select_runs(_has_unknown_treatment)[0]:
+        yield Note(f"An earlier release did not record whether the screens were treated alike. {_EQUAL_SCREENS_ADVICE}")
+
+
+def _read_budgets(outline: Outline) -> dict[str, str]:
+    """Return the budget of each part of a screen that has one, under a name such as "krum:f"."""
+    return {
+        f"{owner.partition(' ')[2]}:{key}": value
+        for owner, settings in outline.items()
+        for key, value in settings.items()
+        if owner.startswith(("screen ", "pre-screen ")) and key in BUDGET_KEYS and value.isdecimal()
+    }
+
+
+def _has_other_budget(run: Planned, rival: Planned) -> bool:
+    """Return whether two named screens have different budgets, and the user has not stated all of them."""
+    budgets, rival_budgets = (set(_read_budgets(planned.taken).values()) for planned in (run, rival))
+    is_open = any(len(_read_budgets(planned.asked)) < len(_read_budgets(planned.taken)) for planned in (run, rival))
+    is_named = "screen" not in (*run.left_to_auto, *rival.left_to_auto) and _has_other_screen(run, rival)
+    return is_open and is_named and bool(budgets and rival_budgets) and budgets != rival_budgets
+
+
+def _has_other_screen(run: Planned, rival: Planned) -> bool:
+    return run.taken[_RUN_OWNER]["screen"] != rival.taken[_RUN_OWNER]["screen"]
+
+
+def _has_more_copies(run: Planned, rival: Planned) -> bool:
+    """Return whether a run's screen got more copies of the own vector than a rival's, in a case that both have met."""
+    rival_copies = rival.taken.get(SCREENING, {})
+    return any(
+        int(copies) > int(rival_copies.get(case, rival_copies.get("any", copies)))
+        for case, copies in run.taken.get(SCREENING, {}).items()
+        if case != "trust"
+    )
+
+
+def _has_other_trust(run: Planned, rival: Planned) -> bool:
+    """Return whether strength=auto treated two screens differently. Between built-in ones that is part of the rules."""
+    uses = {planned.taken.get(SCREENING, {}).get("trust") for planned in (run, rival)}
+    return len(uses - {None}) > 1 and any(has_own_code(planned.taken, "screen") for planned in (run, rival))
+
+
+def _has_unknown_treatment(run: Planned, rival: Planned) -> bool:
+    """Return whether a user's screen has a rival, messages or trust could matter, and a record of them is lacking."""
+    if (SCREENING in run.taken and SCREENING in rival.taken) or not has_own_code(run.taken, "screen"):
+        return False
+    has_faults = any(
+        run.taken[_RUN_OWNER].get(key, _ABSENT) != _ABSENT for key in ("link", "time_varying", "splits", "join")
+    )
+    reads_trust = any(settings.get("strength") == "auto" for settings in run.taken.values())
+    return _has_other_screen(run, rival) and (has_faults or reads_trust or _ATTACKERS in run.taken)
 
 
 def _advise_equal_steps(owner: str, key: str, values: Sequence[tuple[Planned, str]]) -> str:
@@ -288,7 +422,25 @@ def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
                 f"Cells differ in {key.replace('_', ' ')}: "
                 f"{_describe_values(unstated_values, other_labels, max_values)}{suffix}."
             )
+            if key == "step_size" and (advice := _advise_common_step(runs)):
+                text = f"{text} {advice}"
+                is_essential = True
             yield Note(text, is_essential, key)
+
+
+def _advise_common_step(runs: Sequence[Planned]) -> str:
+    """Return how to make the step sizes equal if a user's method got another one than a rival, or an empty string."""
+    steps = [(run, run.taken[_TRAINING].get("step_size", "")) for run in runs]
+    steps = [(run, step) for run, step in steps if _parse_number(step)]
+    own_methods = [run.taken[_RUN_OWNER]["algorithm"] for run, _ in steps if has_own_code(run.taken, "algorithm")]
+    if not (own_methods and _has_difference_within_group([(_identify_rivals(run), step) for run, step in steps])):
+        return ""
+    smallest = min((step for _, step in steps), key=float)
+    return f"To make them equal, state one for all, as in --algorithm {own_methods[0]}:step_size={smallest}."
+
+
+def _identify_rivals(run: Planned) -> Hashable:
+    return run.seed, *(item for item in run.labels.items() if item[0] not in ("algorithm", "screen"))
 
 
 def _has_difference_within_group(values: Sequence[tuple[Hashable, str]]) -> bool:

@@ -15,7 +15,7 @@ from math import isclose
 
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.results.report.formatting import join_names
-from dmtl.study._comparison import Note, name_affected_cells
+from dmtl.study._comparison import SCREENING, Note, has_own_code, name_affected_cells
 from dmtl.study._results import Result
 from dmtl.study._suite import FORGERIES
 
@@ -59,6 +59,12 @@ def describe_untested_cells(results: Sequence[Result]) -> list[Note]:
     )
     notes += _describe_affected_runs(
         attacked_runs, lambda run: run.powerless, "the attack had no way to act, and tested no defence"
+    )
+    notes += _describe_affected_runs(
+        successful_runs,
+        _has_failed_trial,
+        "an earlier release may not have seen that the messages are models, which weakened personalising and "
+        "--screen auto. Repeat the study with another --out",
     )
     for setting in successful_runs[0].settings if successful_runs else ():
         notes += _describe_identical_cells(successful_runs, setting)
@@ -159,6 +165,15 @@ def _has_same_results(first: Result, second: Result) -> bool:
         )
         for first_value, second_value in pairs
     )
+
+
+def _has_failed_trial(run: Result) -> bool:
+    """Return whether a run may rest on a trial of its messages, which up to release 0.20.0 lacked the default step."""
+    if not run.taken or SCREENING in run.taken or not has_own_code(run.taken, "algorithm"):
+        return False
+    has_step = "step_size" in run.taken.get(f"algorithm {run.taken['']['algorithm']}", ())
+    needs_trial = run.is_personalised or run.setup.get("screen", "").endswith("auto")
+    return has_step and needs_trial and "step_size" not in run.setup.get("algorithm", "")
 
 
 def _is_isolated(run: Result) -> bool:

@@ -58,7 +58,7 @@ def test_differences_leave_out_what_the_labels_say():
     screens = {
         "first": ({"screen": "trimmed-mean:2"}, {"screen": [{"name": "trimmed-mean", "b": 2}]}),
         "second": ({"screen": "trimmed-mean:b=3.0"}, {"screen": [{"name": "trimmed-mean", "b": 3}]}),
-        "other": ({"screen": "cs-plus"}, {"screen": [{"name": "cs-plus", "b": 1}]}),
+        "other": ({"screen": "cs-plus:b=1"}, {"screen": [{"name": "cs-plus", "b": 1}]}),
     }
     assert compare("screen", screens) == []
     screens["auto"] = ({"screen": "auto"}, {"screen": "median"})
