@@ -53,7 +53,7 @@ __all__ = ["Result", "simulate"]
 _DEFAULTS = {"screen": "average", "weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
 """The default arguments of ``simulate``. A setting with such a value counts as unstated, so the planner may choose it.
 """
-_TASK_OPTIONS = ("twin", "truthful_scales")
+_TASK_OPTIONS = ("twin", "truthful_scales", "equal_screens")
 """The options of ``dmtl run`` that ``simulate`` also takes with arrays and task objects."""
 
 
@@ -316,7 +316,8 @@ def simulate(
     **options
         With `data`, these `options` are those of ``dmtl run``, such as ``drop=["date"]``, ``partition="iid"`` or
         ``tune=True``. The run folder is temporary unless ``out`` names one. Arrays and task objects take only
-        ``twin`` and ``truthful_scales`` of `Config`. Give ``twin="silent"`` if you have poisoned sites yourself.
+        ``twin``, ``truthful_scales`` and ``equal_screens`` of `Config`. Give ``twin="silent"`` if you have poisoned
+        sites yourself.
 
     Returns
     -------

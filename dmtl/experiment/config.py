@@ -313,6 +313,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         Whether ranks follow the tasks or the nodes, if a graph names the tasks in another order than the data.
         ``"auto"`` means the tasks, unless a setting refers to ranks by number. With ``"former"``, as up to release
         0.9.0, the order of the nodes also changes the test rows and the drawn attackers.
+    equal_screens : bool, optional
+        Whether all screens are treated alike, whoever wrote them. Each then gets a row for every neighbour, with the
+        rank's own vector for a missing message or an inactive link. ``strength=auto`` reads no screen's trust, and the
+        plain average takes the default step size of the other screens.
     planning : dict, optional
         A record that dmtl fills in, so that stored settings plan the same run again. It holds the decisions that the
         other settings do not show, such as that ``"auto"`` has chosen the screen.
@@ -406,6 +410,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     curve_rows: int = 0
     strict_scales: bool = True
     rank_order: Literal["auto", "tasks", "nodes", "former"] = "auto"
+    equal_screens: bool | None = None
     planning: Planning = Planning()
 
     def __post_init__(self) -> None:

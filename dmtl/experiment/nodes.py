@@ -138,9 +138,10 @@ class NodeFactory:
             method = add_tuning(method, task)
         if self.config.personalise and shape[0]:  # A survivor without neighbours trains locally.
             method = self._add_personalising(method, rank, task, is_tuned=add_tuning is not None)
-        return apply_sums_setting(
-            Node(view, task, method, self.screen, attack, channel, self.config.dtype), self.config.sums
-        )
+        node = Node(view, task, method, self.screen, attack, channel, self.config.dtype)
+        if self.config.equal_screens:
+            node.rule.ignore_declarations()
+        return apply_sums_setting(node, self.config.sums)
 
     def make_method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
         """Return the method of a rank's node. Ranks share one object where they can, so that they can be batched.
@@ -186,7 +187,7 @@ class NodeFactory:
             reads_models=self._payload is not Payload.OTHER,
             group_step=choose_group_step(get_true_format(self.config)),
             keeps_model=has_auto_strength(self.method),
-            selects_neighbours=self.screen._selects_neighbours,
+            selects_neighbours=self.screen._selects_neighbours and not self.config.equal_screens,
         )
 
     @cached_property
@@ -279,7 +280,7 @@ class NodeFactory:
         return self._agree_on_smoothness(self._constants.plain)
 
     def _agree_on_smoothness(self, constants: Sequence[float]) -> float:
-        is_trusted = self.screen.linear and not self.config.planning.has_screened_step
+        is_trusted = self.screen.linear and not (self.config.planning.has_screened_step or self.config.equal_screens)
         return compute_common_smoothness(constants, is_trusted, self.algorithm.steepest, self._is_robust)
 
     @cached_property

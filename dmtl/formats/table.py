@@ -328,7 +328,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     17: {},
     18: {},
     19: {f"algorithm {name}": {"related": False} for name in ("auto", "median-pull")},
-    20: {},
+    20: {"config": {"equal_screens": None}},
 }
 """The value that each added setting had in all earlier formats.
 

@@ -41,18 +41,8 @@ __all__ = ["Networks", "choose_common_rank_order", "fill_screen_budgets", "has_u
 
 _COOPERATION_SETTINGS = (
     *("byzantine", "screen", "compressor", "tune", "tune_folds", "held_out", "private", "stop", "personalise"),
-    *(
-        "time_varying",
-        "link",
-        "splits",
-        "join",
-        "slow",
-        "pace",
-        "max_age",
-        "seconds",
-        "truthful_scales",
-        "equal_screens",
-    ),
+    *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds", "truthful_scales"),
+    "equal_screens",
 )
 """The settings that say how ranks cooperate. The baseline of learning alone does not inherit them."""
 

@@ -233,4 +233,5 @@ def record_error(run: Done, error: Exception, study_folder: Path | None) -> Done
         return Done(run.key, [], tag_sentence(find_kind(error.args[0]), str(error)))
     if study_folder is None:
         raise error
-    return run._replace(why=f"{type(error).__name__}: {error}{describe_user_frames(error)}")
+    notes = "".join(f" ({note})" for note in getattr(error, "__notes__", ()))
+    return run._replace(why=f"{type(error).__name__}: {error}{notes}{describe_user_frames(error)}")

@@ -86,6 +86,9 @@ def leaderboard(
 
     With your own SCREEN, such as own.py:MyScreen, show where it stands. With --tasks, show how much of their gain
     methods keep.
+
+    The board of screens pins format=19 and truthful_scales=false, so attackers report false scales. The defaults give
+    errors up to 28 % lower. A screen's budget b or f is 2 unless you state it.
     """
     from dmtl.cli.leaderboard import print_leaderboard
     from dmtl.study.kept import KEPT

@@ -129,6 +129,7 @@ def build_network_on_graph(graph: Graph, generator: GraphGenerator, config: Conf
         config = record_graph(config, topology.mixing.links)
     # Earlier releases did not fill the slots of missing messages, so an inactive link never counts as missing there.
     is_missing = config.inactive_links == "missing" and get_true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
+    is_missing |= bool(config.equal_screens)
     changing_graph = (
         ChangingGraph(graph, weights, link_schedule, config.seed, inactive_is_missing=is_missing)
         if link_schedule
