@@ -33,7 +33,7 @@ from dmtl.results.checkpoints import (
     find_ranks_out_of_step,
 )
 from dmtl.results.claim import check_claim, claim_start, find_last_start_number, release_start
-from dmtl.results.files import read_config
+from dmtl.results.files import read_config, read_first_start
 from dmtl.results.folder import (
     PRIVATE_MODE,
     check_folder_free,
@@ -133,7 +133,12 @@ class RunFiles(Observer):
                     f"--resume {self.folder}: the hosts have files of different runs in this folder. Move those of the "
                     f"other run away; 'dmtl report' shows what each folder holds."
                 )
-            return check_inputs_and_code(files, self._plan, self._is_forced)
+            warnings = check_inputs_and_code(files, self._plan, self._is_forced)
+            if backend.first and self._plan.config.personalise:
+                from dmtl.results.earlier.corrections import describe_corrected_trial  # Others need not load it.
+
+                warnings += describe_corrected_trial(self._plan, read_first_start(files.folder, files))
+            return warnings
 
         for warning in backend.together(check_files):
             run.notify(warning, warning=True)

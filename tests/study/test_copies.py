@@ -17,6 +17,7 @@ from dmtl.study._comparison import SCREENING
 from dmtl.study.runs import run_on_mpi, run_once
 from tests.core.test_vacancies import compare
 from tests.study import own_rules
+from tests.support.commands import dmtl as run_command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -214,3 +215,17 @@ def test_mpi_ranks_fill_and_record_the_rows_of_one_process(equal_screens):
     losses = [[row["loss"] for row in run.rows] for run in (on_ranks, simulated, copy)]
     assert losses[0] == losses[1]
     assert np.allclose(losses[0], losses[2]) == bool(equal_screens)
+
+
+@pytest.mark.parametrize(
+    ("release", "method", "is_told"),
+    [("0.20.0", "", True), ("0.20.0", ":step_size=0.1", False), (dmtl.__version__, "", False)],
+)
+def test_a_resumed_run_of_an_earlier_release_says_that_its_last_step_is_corrected(tmp_path, release, method, is_told):
+    options = "--algorithm", f"{OWN}Gossip{method}", "--personalise", "--checkpoint-every", "2"
+    assert run_command("run", "-q", *options, "--ranks", "4", "--rounds", "2", "--out", str(tmp_path)).code == 0
+    for path in tmp_path.glob("*.jsonl"):
+        path.write_text(path.read_text().replace(f'"dmtl": "{dmtl.__version__}"', f'"dmtl": "{release}"'))
+    resumed = run_command("run", "--resume", str(tmp_path), "--rounds", "4", "--trust-code")
+    assert resumed.code == 0, resumed.stderr
+    assert ("corrected estimator" in resumed.stderr) == is_told

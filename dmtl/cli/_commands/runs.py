@@ -147,7 +147,7 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     metavar="SETTING",
     help="Of a study: show its worst value, not the mean over all. With rank, or SETTING,rank: the worst honest rank.",
 )
-@click.option("--no-baseline", is_flag=True, help="Draw errors as they are, without comparing them with learning alone.")
+@click.option("--no-baseline", is_flag=True, help="Draw errors without comparing them with learning alone.")
 def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
     """Show and compare the results of runs, or of a study.
 

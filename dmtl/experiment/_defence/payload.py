@@ -22,7 +22,7 @@ from dmtl.network.topology import Topology
 from dmtl.screens.average import Average
 from dmtl.tasks.least_squares import LeastSquares
 
-__all__ = ["bypasses_aggregate", "find_payload", "has_unknown_payload", "observe_payload"]
+__all__ = ["bypasses_aggregate", "find_payload", "has_unknown_payload", "needs_trial_step", "observe_payload"]
 
 _OPTIMUM = np.array([3.0, -5.0, 7.0, 2.0, -4.0, 6.0])
 _ROUNDS = 4
@@ -43,6 +43,12 @@ def find_payload(method: Method, topology: Topology) -> Payload:
 def has_unknown_payload(method: Method, topology: Topology) -> bool:
     """Return whether a user's method sends anything but models, so that nothing is known of how it uses a screen."""
     return _is_payload_undeclared(method) and find_payload(method, topology) is not Payload.MODELS
+
+
+def needs_trial_step(method: Method, topology: Topology) -> bool:
+    """Return whether a user's method shows that it sends models only once its trial has the default step size."""
+    has_open_step = _is_payload_undeclared(method) and method.common_step and method._unwrap().step_size is None
+    return has_open_step and find_payload(method, topology) is not Payload.OTHER
 
 
 def _is_payload_undeclared(method: Method) -> bool:

@@ -20,7 +20,7 @@ from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs, Task
 from dmtl.experiment._checked_run import get_tasks
 from dmtl.experiment._defence.bounds import has_local_start
-from dmtl.experiment._defence.payload import find_payload, has_unknown_payload
+from dmtl.experiment._defence.payload import find_payload, has_unknown_payload, needs_trial_step
 from dmtl.experiment._defence.powerless import can_seal_lie
 from dmtl.experiment.config import get_true_format
 from dmtl.experiment.nodes import count_repeated_rounds
@@ -52,6 +52,7 @@ __all__ = [
     "CORRECTED_RUN",
     "PULL_CORRECTION",
     "can_restart_from_models",
+    "describe_corrected_trial",
     "describe_correction",
     "has_freed_intercepts",
     "list_corrections",
@@ -94,6 +95,15 @@ def describe_correction(plan: Plan) -> str:
     """Return one warning on all corrections that affect a run, or an empty string if there are none."""
     sentences = list_corrections(plan)
     return " ".join([CORRECTED_RUN, *sentences]) if sentences else ""
+
+
+def describe_corrected_trial(plan: Plan, first_start: Mapping[str, Any]) -> list[str]:
+    """Return a warning if a run's last step is corrected, which only the release in its first event shows."""
+    versions = first_start.get("versions")
+    release = versions.get("dmtl") if isinstance(versions, Mapping) else None
+    if release in [f"0.{minor}.0" for minor in range(21)] and needs_trial_step(plan.algorithm, plan.topology):
+        return [f"{CORRECTED_RUN} Personalising did not see that the messages of your method are models."]
+    return []
 
 
 def _has_method(plan: Plan, name: str) -> bool:
