@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from importlib import import_module
-from importlib.machinery import PathFinder
+from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
@@ -18,6 +18,9 @@ from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.legacy.members import restore_former_members
 
 __all__ = ["describe_user_frames", "guard_imports", "load_object", "run_checks"]
+
+LOADED_SOURCES: dict[str, tuple[ModuleSpec, bytes]] = {}
+"""The spec of each loaded module of the user, and the content from which it was loaded, by its file."""
 
 _MAX_FRAMES = 8
 _LIBRARIES = frozenset((*sys.stdlib_module_names, "numpy", "scipy", "torch"))
@@ -53,13 +56,51 @@ def load_object(import_path: str, purpose: str) -> Any:
         raise ConfigError(f"{purpose} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
     run_checks(import_path)
     restore_former_members()
-    module = _load_file(str(Path(location).resolve()), location) if location.endswith(".py") else _load_module(location)
+    with _record_sources():
+        is_file = location.endswith(".py")
+        module = _load_file(str(Path(location).resolve()), location) if is_file else _load_module(location)
     if not hasattr(module, name):
         defined_names = [
             key for key, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__
         ]
         raise make_unknown_name_error(f"name in {location}, of {purpose}:", name, defined_names)
     return getattr(module, name)
+
+
+def is_user_file(spec: ModuleSpec) -> bool:
+    """Return whether a module has a file, and belongs neither to an installed library nor to Python or dmtl."""
+    package = "" if spec.name.endswith(".py") else spec.name.partition(".")[0]
+    is_library = package == "dmtl" or package in sys.stdlib_module_names
+    return spec.has_location and not (is_library or is_installed(str(spec.origin)))
+
+
+def is_installed(path: str) -> bool:
+    """Return whether a file lies in a folder of installed libraries."""
+    return "/site-packages/" in path or "/dist-packages/" in path
+
+
+@contextmanager
+def _record_sources() -> Iterator[None]:
+    """Add the user's modules that a ``with`` block imports to ``LOADED_SOURCES``."""
+    module_count = len(sys.modules)
+    try:
+        yield
+    finally:
+        for module in [*sys.modules.values()][module_count:]:
+            if isinstance(spec := getattr(module, "__spec__", None), ModuleSpec) and is_user_file(spec):
+                with suppress(OSError):
+                    LOADED_SOURCES.setdefault(str(spec.origin), (spec, Path(str(spec.origin)).read_bytes()))
+
+
+def forget_edited_files() -> None:
+    """Have each FILE.py run again at its next use, if any loaded code of the user has been edited.
+
+    Imported modules stay as they are, because the user's program may hold them too.
+    """
+    for path, (_, source) in LOADED_SOURCES.items():
+        with suppress(OSError):
+            if Path(path).read_bytes() != source:
+                _load_file.cache_clear()
 
 
 @cache
@@ -76,7 +117,9 @@ def _load_file(path: str, user_path: str) -> ModuleType:
     _add_to_search_path(str(Path(path).parent))
     module = sys.modules[user_path] = module_from_spec(spec)
     try:
-        spec.loader.exec_module(module)
+        LOADED_SOURCES[path] = spec, Path(path).read_bytes()
+        # Cached bytecode would hide an edit that keeps the size of the file and the second of its last change.
+        exec(compile(LOADED_SOURCES[path][1], path, "exec", dont_inherit=True), vars(module))
     except Exception as error:  # The user's code may raise anything.
         del sys.modules[user_path]
         raise ConfigError(

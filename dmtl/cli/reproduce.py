@@ -15,7 +15,7 @@ from typing import Any
 
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.cli._console import format_count, print_notice, print_table
-from dmtl.cli.study import count_workers
+from dmtl.cli.study import count_workers, measure_memory_share
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import get_installed_version, to_json_value, translate_write_errors
 from dmtl.results.report.formatting import format_number, wrap_to_terminal
@@ -71,10 +71,9 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     duration_text = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
     print_notice(f"{format_count(len(runs), 'run')}, {len(runs) - len(pending_runs)} of them done{duration_text}")
     run = partial(_compute_run, name, str(folder / DATA_FILE))
-    results |= {
-        result.key: result
-        for result in show_progress(compute_and_store_runs(pending_runs, folder, workers, run=run), len(pending_runs))
-    }
+    memory = 0 if jobs else measure_memory_share()
+    new_results = compute_and_store_runs(pending_runs, folder, workers, run=run, memory=memory)
+    results |= {result.key: result for result in show_progress(new_results, len(pending_runs))}
     numbers = _collect_numbers(figures, keys, results, seed_count)
     _write_results(folder / RESULTS_FILE, figures, numbers)
     print(_format_study(study, figures, numbers, seed_count, quick, as_markdown))

@@ -4,33 +4,52 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+import sys
+from array import array
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from time import sleep
 from typing import Any
 
 from dmtl.cli._console import format_bytes, format_count, print_notice
 from dmtl.cli._diagnosis import count_local_ranks
 from dmtl.cli._figures import Request
 from dmtl.cli.options import require_code_consent
-from dmtl.core.errors import ConfigError, DmtlError
+from dmtl.core.errors import ConfigError, DmtlError, TransportError
 from dmtl.experiment.settings import resolve_entries
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE
-from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
-from dmtl.runtime.mpi.watchdog import is_first_on_machine
-from dmtl.runtime.mpi.world import detect_launcher
+from dmtl.runtime._resources import (
+    count_cores,
+    count_threads,
+    limit_processes,
+    measure_free_memory,
+    measure_resident_memory,
+)
+from dmtl.runtime.links.failures import is_fault_tolerant
+from dmtl.runtime.mpi.watchdog import disarm, is_first_on_machine
+from dmtl.runtime.mpi.world import detect_launcher, start_mpi
 from dmtl.study._advice import advise_on_study
+from dmtl.study._computing import check_for_killed_runs, compute_missing_runs, describe_marked_runs
 from dmtl.study._figures import write_table_figure
-from dmtl.study._folder import PAGE_FILE, choose_folder, copy_run, find_runs_beside, prepare_folder
+from dmtl.study._files import get_first_files, keep_first_files
+from dmtl.study._folder import (
+    PAGE_FILE,
+    choose_folder,
+    copy_run,
+    find_runs_beside,
+    finish_folder,
+    keep_former_keys,
+    prepare_folder,
+)
 from dmtl.study._outputs import (
     RESULTS_FILE,
     describe_failures,
     find_notes_file,
     list_warnings,
     make_table,
-    write_outputs,
 )
 from dmtl.study._planning import (
     backfill_weaknesses,
@@ -44,6 +63,7 @@ from dmtl.study._plots.sources import arrange_study
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
 from dmtl.study._setup import describe_setup
+from dmtl.study._single_run import RESTART_ADVICE
 from dmtl.study._suite import expand_suite
 from dmtl.study._workers import choose_timed_runs
 from dmtl.study.grid import Study, name_setting, parse_over, read_study
@@ -85,17 +105,44 @@ def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any)
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:
     """Compute the study that the ``options`` describe, as ``compute_study`` does, and return the exit code."""
     try:
-        compute_study(*parse_study(**options), jobs, dry_run, quiet, part, mpi, may_move=not options.get("out"))
+        with _notice_dead_processes():
+            compute_study(*parse_study(**options), jobs, dry_run, quiet, part, mpi, may_move=not options.get("out"))
     except DmtlError as error:
         if detect_launcher().size == 1:
             raise
-        # These processes are not MPI ranks. One that fails must not contact the others, which may have ended.
+        # One process that fails must not contact the others, which may have ended.
         if is_first_on_machine("study"):
             print_notice(f"error: {error}")
         return error.exit_code
     return 0
 
 
+@contextmanager
+def _notice_dead_processes() -> Iterator[None]:
+    """Under ULFM, whose launcher overlooks deaths, wait for all processes. Raise TransportError if one has died."""
+    world = None
+    if is_fault_tolerant() and detect_launcher().size > 1:
+        with suppress(TransportError):  # A study does not need MPI.
+            world = start_mpi(finalize=False)
+        disarm()
+    if world is None:
+        yield
+        return
+    from mpi4py import MPI
+
+    try:
+        yield
+    finally:
+        if not isinstance(sys.exception(), KeyboardInterrupt):
+            request = world.Iagree(array("i", [1]))
+            try:
+                while not request.Test():
+                    sleep(0.1)
+            except MPI.Exception:
+                raise TransportError(f"a process of the study was killed before its end. {RESTART_ADVICE}") from None
+
+
+@keep_first_files()
 def compute_study(
     study: Study,
     folder: str,
@@ -127,9 +174,9 @@ def compute_study(
     study_plan = plan_study(
         study, format_version, resolve_entries, is_dry=is_dry_run, is_part=part_count > 1 and not is_dry_run, mpi=mpi
     )
-    grid = study_plan.grid
+    grid = keep_former_keys(path, study_plan.grid)
     runs = grid.settings
-    results = read_finished_runs(path, runs)
+    results = {key: run for key, run in read_finished_runs(path, runs).items() if run.is_final}
     assigned_keys = set(list(runs)[part_index::part_count])
     pending_runs = {
         key: run_settings for key, run_settings in runs.items() if key in assigned_keys and key not in results
@@ -146,6 +193,7 @@ def compute_study(
     run = run_on_mpi if mpi else run_once
     ranks = max([study_plan.most_ranks, *(int(run_settings.get("ranks") or 0) for run_settings in runs.values())])
     workers = jobs or max(1, count_workers() // (ranks if mpi else 1))
+    memory = 0 if jobs else max(1, measure_memory_share() // (ranks if mpi else 1))
     if is_dry_run:
         for sentence in describe_failures(study_plan.refusals, "will fail"):
             _print_unless_quiet(sentence, is_silent)
@@ -153,21 +201,26 @@ def compute_study(
             share = f"{len(choose_timed_runs(pending_runs))} of the {len(pending_runs)}"
             _print_unless_quiet(f"this dry run times and discards {share} runs that remain", is_silent)
             seconds, peak_bytes = estimate_cost(pending_runs, workers, run)
-            memory = format_bytes(peak_bytes * min(workers, len(pending_runs)))
-            _print_unless_quiet(
-                f"they take about {_format_duration(seconds)} and {memory} of memory, {workers} side by side", is_silent
-            )
+            fitting = min(workers, max(1, memory // peak_bytes)) if memory else workers
+            busy_count = min(fitting, len(pending_runs))
+            duration = _format_duration(seconds * min(workers, len(pending_runs)) / busy_count)
+            size = format_bytes(peak_bytes * busy_count)
+            _print_unless_quiet(f"they take about {duration} and {size} of memory, {fitting} side by side", is_silent)
         return
     if may_move and was_free and is_study(str(path)):  # Another study may have begun while this one was planned.
         path = choose_folder(Path(folder), study, resolve_entries, mpi)
         results = read_finished_runs(path, runs)
     for sentence in prepare_folder(path, grid, format_version, bool(pending_runs or reused_runs)):
         _print_unless_quiet(sentence, is_silent)
+    for sentence in describe_marked_runs(path, grid, pending_runs):
+        _print_unless_quiet(sentence, quiet)
     file_name = f"runs-{part_index + 1}.jsonl" if part_count > 1 else RUNS_FILE
     copies = compute_and_store_runs(reused_runs, path, 1, file_name, partial(copy_run, found_runs, path))
     results |= {result.key: result for result in copies}
     results |= backfill_weaknesses(path, grid, results, assigned_keys, file_name)
-    new_results = compute_and_store_runs(pending_runs, path, workers, file_name, partial(run, study=path))
+    if mpi:
+        get_first_files().watch_code()
+    new_results = compute_missing_runs(pending_runs, path / file_name, workers, partial(run, study=path), memory, True)
     results |= {result.key: result for result in show_progress(new_results, len(pending_runs), is_silent)}
     if part_count > 1:
         results = read_finished_runs(path, runs)
@@ -184,8 +237,12 @@ def compute_study(
             _print_unless_quiet(
                 f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", is_silent
             )
+            if launch.size == 1:  # A launcher would answer an error by ending the other processes.
+                check_for_killed_runs(grid, {key: results[key] for key in pending_runs.keys() & results.keys()})
             return
-    table, warnings = write_outputs(path, grid, results)
+    table, warnings = finish_folder(path, grid, format_version, results)
+    if pending_runs:
+        check_for_killed_runs(grid, results)
     if quiet:
         return
     _print_run_notes(grid, results, [*warnings, *advise_on_study(grid.list_results(results))])
@@ -280,6 +337,7 @@ def report_study(
             )
             comparison = [*describe_setup(results, grid.over), *describe_comparison(results, scored_results)]
             notes = [*grid.notes, *(note.text for note in comparison)]
+            notes += ["The study is unfinished, so cells may lack runs."] * bool(grid.list_missing(results))
             pictures = request.draw_study_pictures(initial_table, results, sources)
             write_page(scored_results, grid.over, page, pictures, initial_table, notes)
             print(f"page: {page}")
@@ -340,12 +398,21 @@ def _parse_part(text: str) -> tuple[int, int]:
 def count_workers() -> int:
     """Return the number of worker processes that fit on this process's share of the machine, at least 1.
 
-    Each worker is assumed to need as much memory as this process.
+    Each worker needs at least as much memory as this process. ``compute_runs`` measures what it really needs.
     """
     workers = limit_processes(
         count_cores() // count_threads(), files_per_process=3, bytes_per_process=measure_resident_memory()
     )
-    return max(1, workers // (count_local_ranks(os.environ) if detect_launcher().name else 1))
+    return max(1, workers // _count_local_processes())
+
+
+def measure_memory_share() -> int:
+    """Return the bytes of memory that are available to the workers of this process, at least 1."""
+    return max(1, measure_free_memory() // _count_local_processes())
+
+
+def _count_local_processes() -> int:
+    return count_local_ranks(os.environ) if detect_launcher().name else 1
 
 
 def _print_unless_quiet(text: str, quiet: bool) -> None:

@@ -8,16 +8,18 @@ size of the machine.
 from __future__ import annotations
 
 import os
+import re
 import resource
 from collections.abc import Iterator
 from contextlib import suppress
 from math import ceil
 from pathlib import Path
 
-__all__ = ["count_cores", "count_threads", "limit_processes", "measure_resident_memory"]
+__all__ = ["count_cores", "count_threads", "limit_processes", "measure_free_memory", "measure_resident_memory"]
 
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 _CGROUP_MEMBERSHIP_FILE = Path("/proc/self/cgroup")
+_MEMORY_FILE = Path("/proc/meminfo")
 _SPARE_FILES = 64
 """The number of open files that are reserved for data, results and libraries."""
 _MIN_PROCESS_BYTES = 2**27
@@ -36,14 +38,14 @@ def count_cores() -> int:
 
 def _count_granted_cores() -> int:
     """Return the number of cores of this machine that Slurm has granted to the job or its step, or 0 outside a job."""
-
-    def read_variable(name: str) -> int:
-        text = os.environ.get(name, "")
-        return int(text) if text.isdecimal() else 0
-
-    return read_variable("SLURM_CPUS_ON_NODE") or read_variable("SLURM_CPUS_PER_TASK") * (
-        read_variable("SLURM_NTASKS_PER_NODE") or 1
+    return _read_variable("SLURM_CPUS_ON_NODE") or _read_variable("SLURM_CPUS_PER_TASK") * (
+        _read_variable("SLURM_NTASKS_PER_NODE") or 1
     )
+
+
+def _read_variable(name: str) -> int:
+    text = os.environ.get(name, "")
+    return int(text) if text.isdecimal() else 0
 
 
 def count_threads() -> int:
@@ -64,11 +66,29 @@ def limit_processes(max_processes: int, files_per_process: int, bytes_per_proces
     return max(1, min(counts))
 
 
-def measure_resident_memory() -> int:
-    """Return the bytes that this process occupies, or 0 if the system does not report them."""
+def measure_resident_memory(pid: int | None = None) -> int:
+    """Return the bytes that this process, or another, occupies, or 0 if the system does not report them."""
     with suppress(OSError):
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+        return int(Path(f"/proc/{pid or 'self'}/statm").read_bytes().split()[1]) * resource.getpagesize()
     return 0
+
+
+def measure_free_memory() -> int:
+    """Return the bytes that further processes can occupy, within the limits of control groups and of Slurm."""
+    amounts = [_find_memory_limit(), *(1024 * amount for amount in _read_entries(_MEMORY_FILE, "MemAvailable:"))]
+    for group in _list_control_groups("memory"):
+        used_bytes = sum(_read_entries(group / "memory.stat", "anon|total_rss"))  # Cached files give way.
+        amounts += [limit - used_bytes for limit in _read_limits(group, "memory.max", "memory.limit_in_bytes")]
+    if granted := _read_variable("SLURM_MEM_PER_NODE") or _read_variable("SLURM_MEM_PER_CPU") * _count_granted_cores():
+        amounts.append(granted * 2**20 - measure_resident_memory())
+    return min(amounts)
+
+
+def _read_entries(file: Path, pattern: str) -> list[int]:
+    """Return the numbers that follow the names of a ``pattern`` in a file, or none if that cannot be read."""
+    with suppress(OSError):
+        return [*map(int, re.findall(rf"(?m)^(?:{pattern}) +(\d+)", file.read_text("utf-8")))]
+    return []
 
 
 def _find_memory_limit() -> int:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from dmtl.api._experiment import attach_frame, convert_arguments
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import ConfigError, TransportError
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.frames import to_pandas
 from dmtl.experiment._planner.inferences import log_inferences
@@ -24,15 +24,17 @@ from dmtl.experiment.specs import GivenClass
 from dmtl.results.report.reader import format_spec
 from dmtl.runtime.observers import issue_warnings
 from dmtl.study._advice import advise_on_study
+from dmtl.study._computing import check_for_killed_runs, compute_missing_runs, describe_marked_runs
 from dmtl.study._figures import choose_width, make_figure
-from dmtl.study._folder import prepare_folder
-from dmtl.study._outputs import describe_failures, make_table, write_outputs
+from dmtl.study._files import get_first_files, keep_first_files
+from dmtl.study._folder import finish_folder, keep_former_keys, prepare_folder
+from dmtl.study._outputs import describe_failures, make_table
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
 from dmtl.study._results import Grid, read_format
 from dmtl.study._stated import format_setup
 from dmtl.study._suite import expand_suite
 from dmtl.study.grid import Study, name_setting, read_study
-from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, run_once, show_progress
+from dmtl.study.runs import RUNS_FILE, Done, run_once, show_progress
 from dmtl.study.statistics import Layout, Table
 from dmtl.study.tables import format_html, format_table, list_cells, list_legend
 
@@ -217,7 +219,10 @@ def run_study(
     Raises
     ------
     ConfigError
-        If an argument is invalid. A combination that is refused or diverges only marks its cell.
+        If an argument is invalid. A combination that is refused or diverges only marks its cell. Also if the data
+        change while the study runs, or if Python has imported a module of yours that you have edited since.
+    TransportError
+        If a run kills its worker. The folder ``out`` then has all other runs; without one, this is a warning.
     DmtlError
         If no run has results.
 
@@ -250,19 +255,29 @@ def run_study(
     has_own_objects = any(map(_has_user_object, values))
     if has_own_objects and jobs > 1:
         raise ConfigError("objects of your own classes run only with jobs=1. Or name them as in 'own.py:Screen'.")
-    with TemporaryDirectory(prefix="dmtl-") as temporary_folder:
+    with keep_first_files(), TemporaryDirectory(prefix="dmtl-") as temporary_folder:
         folder = Path(out or temporary_folder).expanduser()
         format_version = read_format(folder)
         study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
         log_inferences(dict.fromkeys(study_plan.inferences))
-        grid = study_plan.grid
-        finished_runs = read_finished_runs(folder, grid.settings)
-        log_inferences(prepare_folder(folder, grid, format_version, len(finished_runs) < len(grid.settings)))
-        finished_runs |= backfill_weaknesses(folder, grid, finished_runs, grid.settings, RUNS_FILE)
+        grid = keep_former_keys(folder, study_plan.grid)
+        finished_runs = {key: run for key, run in read_finished_runs(folder, grid.settings).items() if run.is_final}
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
-        new_runs = compute_and_store_runs(missing_runs, folder, jobs, RUNS_FILE, partial(run_once, study=folder))
+        log_inferences(prepare_folder(folder, grid, format_version, bool(missing_runs)))
+        log_inferences(describe_marked_runs(folder, grid, missing_runs))
+        finished_runs |= backfill_weaknesses(folder, grid, finished_runs, grid.settings, RUNS_FILE)
+        if has_own_objects:  # No later start takes these runs for those of a file.
+            get_first_files().code.clear()
+        run = partial(run_once, study=folder)
+        new_runs = compute_missing_runs(missing_runs, folder / RUNS_FILE, jobs, run, memory=0, may_isolate=False)
         finished_runs |= {run.key: run for run in show_progress(new_runs, len(missing_runs))}
-        _, run_warnings = write_outputs(folder, grid, finished_runs, has_paper=bool(out))
+        _, run_warnings = finish_folder(folder, grid, format_version, finished_runs, has_paper=bool(out))
+    try:
+        check_for_killed_runs(grid, finished_runs)
+    except TransportError as error:
+        if out:
+            raise
+        run_warnings.append(str(error))  # Without a folder, an error would lose all other runs.
     warnings = (*describe_failures(run.why for run in finished_runs.values()), *run_warnings)
     log_inferences([*grid.describe_following(finished_runs), *advise_on_study(grid.list_results(finished_runs))])
     issue_warnings(warnings)

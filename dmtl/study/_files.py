@@ -1,4 +1,8 @@
-"""Digests of all files that a run reads, so that a study notices when one of them changes."""
+"""Digests of all files that a run reads, so that a study notices when one of them changes.
+
+A study keeps the first content of each file from which it has made a key. A run is stored only if it has read that
+content: data must be unchanged on the disk, and code in the memory of the process that has computed the run.
+"""
 
 from __future__ import annotations
 
@@ -8,51 +12,161 @@ import hashlib
 import re
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from functools import lru_cache
 from importlib.machinery import PathFinder
-from os.path import expanduser, isdir, isfile
+from os import fstat
+from os.path import abspath, expanduser, isdir, isfile, realpath, samestat
 from pathlib import Path
 from typing import Any
 
+from dmtl.core.errors import ConfigError
 from dmtl.experiment.user_code import is_import_path, list_source_files
+from dmtl.places import forget_edited_files, is_installed, load_object
+from dmtl.study._imports import find_outdated_file, follow_imports, list_imports
+from dmtl.study._single_run import RESTART_ADVICE, Done, Run
 
-__all__ = ["hash_files"]
+__all__ = ["IMPORTS_SUFFIX", "FirstFiles", "get_first_files", "hash_files", "keep_first_files"]
 
+IMPORTS_SUFFIX = re.compile(r"\+[0-9a-f]{16}")
+"""The part of a key that stands for code which is imported from other folders. Releases up to 0.20.0 had none."""
 _PLACEHOLDER = re.compile(r"\{(?:task|rank|host)\}")
 _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
 """The pattern that finds FILE.py or package.module in a spec, also where one component is a setting of another."""
 
 
-def hash_files(settings: Mapping[str, Any]) -> bytes:
-    """Return the digests of the data, graphs, earlier models and code that the ``settings`` of a run name."""
+@dataclass
+class FirstFiles:
+    """The files from which a study has made its keys."""
+
+    data: dict[str, dict[str, bytes]] = field(default_factory=dict)
+    """For each file, folder or pattern that a run reads anew, the digests of its files."""
+    code: dict[str, bytes] = field(default_factory=dict)
+    """The content of each file of the user's code."""
+    code_digests: dict[frozenset[str], tuple[bytes, str]] = field(default_factory=dict)
+    """The result of ``_hash_code`` for each set of modules."""
+
+    def watch(self, path: str) -> dict[str, bytes]:
+        """Return the digests of the files of a path. Raise ConfigError if they are not the first ones."""
+        digests = _hash_each_file(path)
+        for file, _ in sorted(digests.items() ^ self.data.setdefault(path, digests).items()):
+            if not _is_log(file):
+                raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
+        return digests
+
+    def watch_code(self) -> None:
+        """Demand that the code also stays unchanged on the disk, since each run loads it anew."""
+        self.data |= {file: {file: _hash_content(source)} for file, source in self.code.items()}
+
+    def run_unchanged(self, run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
+        """Compute a run, or raise ConfigError if it may have read other files than its key names."""
+        versions = self._check()
+        result = run(key, raw_config)
+        if self._check() != versions:  # A file may have been replaced and put back.
+            result = run(key, raw_config)
+            self._check()
+        return result
+
+    def _check(self) -> dict[str, tuple[int, ...]]:
+        """Raise ConfigError if a file has changed, and otherwise return the versions of the files of data."""
+        if self.code and (file := find_outdated_file(self.code)):
+            raise ConfigError(
+                f"{file} has been edited, and Python has loaded another version of it than the study names. Restart "
+                "the interpreter, and start the study again; the runs that are done stay."
+            )
+        return {file: _get_version(file) for path in self.data for file in self.watch(path) if not _is_log(file)}
+
+
+_FIRST_FILES: ContextVar[FirstFiles] = ContextVar("first_files")
+
+
+@contextmanager
+def keep_first_files() -> Iterator[None]:
+    """Let all keys that are computed in a ``with`` block share one ``FirstFiles``, and run edited code anew."""
+    forget_edited_files()
+    token = _FIRST_FILES.set(FirstFiles())
+    try:
+        yield
+    finally:
+        _FIRST_FILES.reset(token)
+
+
+def get_first_files() -> FirstFiles:
+    """Return the files of the study that is under way, or else none."""
+    return _FIRST_FILES.get(FirstFiles())
+
+
+def hash_files(settings: Mapping[str, Any]) -> tuple[bytes, str]:
+    """Return the digests of the data, graphs, earlier models and code that the ``settings`` of a run name.
+
+    The second result is the ``IMPORTS_SUFFIX`` of the run, or empty if its code imports nothing from other folders.
+    """
+    first_files = get_first_files()
     digests = []
     for key in ("data", "topology", "time_varying"):
         spec = settings.get(key) or {"name": ""}
         # Any setting of the user's own component may be a path; a value without a key is that of the first setting.
         paths = [value for name, value in spec.items() if name in ("", "path") or is_import_path(spec["name"])]
-        digests += [_hash_path(path) for path in paths if path and isinstance(path, str)]
+        is_own = is_import_path(spec["name"])
+        digests += [_hash_path(path, first_files, is_own) for path in paths if path and isinstance(path, str)]
     if settings.get("start_from"):
-        digests.append(_hash_path(settings["start_from"]))
+        digests.append(_hash_path(settings["start_from"], first_files, may_grow=False))
+    names = (name for text in _iterate_strings(settings) for name in _IMPORT_PATH.findall(text))
+    modules = frozenset((*list_source_files(settings), *names))
+    if modules not in first_files.code_digests:
+        first_files.code_digests[modules] = _hash_code(modules, first_files)
+    code_digest, suffix = first_files.code_digests[modules]
+    return b"".join(digests) + code_digest, suffix
+
+
+def _hash_code(modules: frozenset[str], first_files: FirstFiles) -> tuple[bytes, str]:
+    """Return the digests of the modules with the files beside them, and the suffix for all else that they import."""
     sources: set[Path] = set()
-    for module in {
-        *list_source_files(settings),
-        *(name for text in _iterate_strings(settings) for name in _IMPORT_PATH.findall(text)),
-    }:
+    for module in modules:
         _collect_module(module, sources)
-    return b"".join(digests) + b"".join(_hash_file(str(source)) for source in sorted(sources))
+    digests = b"".join(_hash_file(str(source)) for source in sorted(sources))
+    for module in sorted(module for module in modules if module.endswith(".py")):
+        with suppress(ConfigError):  # The file may extend the search path. The run reports an error in it.
+            load_object(f"{module}:__name__", "the code")
+    near_files = {spell(source) for source in sources for spell in (abspath, realpath)}
+    code = follow_imports(file for file in near_files if not is_installed(file))
+    first_files.code = code | first_files.code
+    far_files = {realpath(file): source for file, source in code.items() if realpath(file) not in near_files}
+    far_code = sorted((Path(file).name, source) for file, source in far_files.items())
+    return digests, f"+{hashlib.sha256(repr(far_code).encode()).hexdigest()[:16]}" if far_code else ""
 
 
-def _hash_path(path: str) -> bytes:
-    """Return a digest of a file, or of the names and contents in a folder or pattern; it is empty without a match."""
+def _hash_path(path: str, first_files: FirstFiles, may_grow: bool) -> bytes:
+    """Return a digest of a file, or of the names and contents in a folder or pattern; it is empty without a match.
+
+    With ``may_grow``, runs may add files to the folder, as the user's component does by a download.
+    """
+    digests = _hash_each_file(path) if may_grow else first_files.watch(path)
+    if may_grow:
+        first_files.data = {file: {file: digest} for file, digest in digests.items()} | first_files.data
+    if expanduser(path) in digests:
+        return digests[expanduser(path)]
+    contents = b"".join(repr(file).encode() + digest for file, digest in digests.items())
+    return hashlib.sha256(contents).digest() if contents or _find_matches(path) else b""
+
+
+def _find_matches(path: str) -> list[str]:
     path = expanduser(path)
-    if isfile(path):
-        return _hash_file(path)
-    hasher = hashlib.sha256()
-    matches = sorted(glob.glob("*".join(map(glob.escape, _PLACEHOLDER.split(path)))))
-    for match in matches:
-        for file in _list_folder(match) if isdir(match) else [match]:
-            hasher.update(repr(file).encode() + _hash_file(file))
-    return hasher.digest() if matches else b""
+    return [path] if isfile(path) else sorted(glob.glob("*".join(map(glob.escape, _PLACEHOLDER.split(path)))))
+
+
+def _hash_each_file(path: str) -> dict[str, bytes]:
+    files = (file for match in _find_matches(path) for file in (_list_folder(match) if isdir(match) else [match]))
+    return {file: _hash_file(file) for file in files}
+
+
+def _is_log(file: str) -> bool:
+    """Return whether this process prints to a file."""
+    with suppress(OSError):
+        return any(samestat(Path(file).stat(), fstat(descriptor)) for descriptor in (1, 2))
+    return False
 
 
 def _list_folder(folder: str) -> list[str]:
@@ -66,10 +180,21 @@ def _list_folder(folder: str) -> list[str]:
 def _hash_file(path: str) -> bytes:
     """Return the digest of a file's content, or no bytes if the file cannot be read."""
     try:
-        status = Path(path).stat()
-        return _read_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+        return _read_digest(path, _get_version(path))
     except OSError:  # The run reports the error if it needs the file.
         return b""
+
+
+def _hash_content(content: bytes) -> bytes:
+    return hashlib.sha256(hashlib.sha256(content).digest()).digest()
+
+
+def _get_version(path: str) -> tuple[int, ...]:
+    """Return numbers that change whenever a file is written, or none if it does not exist."""
+    with suppress(OSError):
+        status = Path(path).stat()
+        return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    return ()
 
 
 @lru_cache(maxsize=2**16)
@@ -113,13 +238,7 @@ def _collect_imports(file: Path, root: Path, sources: set[Path]) -> None:
     sources.add(file)
     if root.name in ("site-packages", "dist-packages") or root == Path(ast.__file__).parent:
         return
-    try:
-        tree = ast.parse(file.read_bytes())
-    except (OSError, SyntaxError, ValueError):  # The run reports the error in the file.
-        return
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            for alias in node.names:
-                _collect_package(alias.name.partition(".")[0], root, sources)
-        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            _collect_package(node.module.partition(".")[0], root, sources)
+    with suppress(OSError):  # The run reports the error.
+        for level, parts in list_imports(file.read_bytes()):
+            if not level:
+                _collect_package(parts[0], root, sources)

@@ -18,17 +18,31 @@ from dmtl.formats.table import FORMAT
 from dmtl.results.folder import translate_write_errors
 from dmtl.results.report._canvas import locate_caption
 from dmtl.study._cells import Reader
-from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE
+from dmtl.study._files import IMPORTS_SUFFIX
+from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE, write_outputs
 from dmtl.study._planning import hash_cells, plan_study, read_finished_runs
 from dmtl.study._plots.course import load_course
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._suite import STANDARD_ATTACKS
 from dmtl.study.grid import Study
-from dmtl.study.runs import Done
+from dmtl.study.runs import Done, read_stored_runs
+from dmtl.study.statistics import Table
 
-__all__ = ["PAGE_FILE", "choose_folder", "copy_run", "find_runs_beside", "prepare_folder"]
+__all__ = [
+    "PAGE_FILE",
+    "choose_folder",
+    "copy_run",
+    "find_runs_beside",
+    "finish_folder",
+    "keep_former_keys",
+    "prepare_folder",
+]
 
 PAGE_FILE = "study.html"
+_UNCHECKED_NOTE = (
+    "Runs of an earlier release stay, although it did not check the files that your code imports from other folders. "
+    "If you have edited these since, repeat the study with another --out."
+)
 _FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust")
 
 
@@ -90,21 +104,65 @@ def prepare_folder(folder: Path, grid: Grid, format_version: int, has_pending_ru
     The runs stay, and so do figures to which the user has given a name.
     """
     former = _read_grid_if_possible(folder)
-    if former and (has_pending_runs or (former.runs, former.references) != (grid.runs, grid.references)):
-        paths = [folder / name for name in (RESULTS_FILE, NOTES_FILE, PAGE_FILE, "table.csv", "table.tex")]
-        with translate_write_errors(folder):
-            for path in (*paths, *(path for name in _FIGURES for path in _list_figure_files(folder / name))):
-                path.unlink(missing_ok=True)
+    is_outdated = former is not None and (has_pending_runs or not _has_same_runs(former, grid))
+    if is_outdated:
+        _delete_outputs(folder)
     grid.write(folder, format_version)
+    if is_outdated:  # A study that has just ended may have written them again.
+        _delete_outputs(folder)
     seeds = len({labels["seed"] for labels in grid.runs.values()})
     if not former or _has_all_cells(former, grid.cells, seeds) or _has_all_runs(former, grid.settings):
         former_attacks = former.over["attack"] if former and former.has_suite and grid.has_suite else STANDARD_ATTACKS
         new_attacks = ", ".join(name for name in STANDARD_ATTACKS if name not in former_attacks)
-        return [f"the suite 'standard' has grown by {new_attacks} since this study began."] if new_attacks else []
+        growth = f"the suite 'standard' has grown by {new_attacks} since this study began."
+        return [growth] * bool(new_attacks) + [_UNCHECKED_NOTE] * (_UNCHECKED_NOTE in grid.notes)
     return [
         f"{folder} held another study, whose table and figures are replaced. Its runs stay, so starting it again "
         "there restores its table."
     ]
+
+
+def finish_folder(
+    folder: Path, grid: Grid, format_version: int, finished_runs: Mapping[str, Done], has_paper: bool = True
+) -> tuple[Table | None, list[str]]:
+    """Do the work of ``write_outputs``, and take the folder back from any study that has begun there meanwhile."""
+    warnings = []
+    while True:
+        table, run_warnings = write_outputs(folder, grid, finished_runs, has_paper)
+        if (present := _read_grid_if_possible(folder)) and _has_same_runs(present, grid):
+            return table, [*warnings, *run_warnings]
+        prepare_folder(folder, grid, format_version, has_pending_runs=True)
+        warnings = [f"another study has used {folder} meanwhile. The folder shows the one that ends last."]
+
+
+def keep_former_keys(folder: Path, grid: Grid) -> Grid:
+    """Return the grid with the keys under which releases up to 0.20.0 have stored its runs in a folder.
+
+    These keys leave out the code that is imported from other folders. Such a run stays until that code is next edited.
+    """
+    former_keys = {key: IMPORTS_SUFFIX.sub("", key) for key in grid.settings if IMPORTS_SUFFIX.search(key)}
+    former = _read_grid_if_possible(folder)
+    first_checked = dict((former and former.first_checked) or {})
+    whole_keys = former.settings if former and former.first_checked is not None else {}
+    stored_runs = read_stored_runs(folder) if former_keys else {}
+    kept_keys = {}
+    for key, former_key in former_keys.items():
+        is_stored = former_key in stored_runs and stored_runs[former_key].is_final and key not in stored_runs
+        if is_stored and first_checked.setdefault(former_key, former_key if former_key in whole_keys else key) == key:
+            kept_keys[key] = former_key
+    notes = [*grid.notes, *[_UNCHECKED_NOTE] * bool(kept_keys)]
+    return grid.rename_runs(kept_keys)._replace(first_checked=first_checked, notes=notes)
+
+
+def _delete_outputs(folder: Path) -> None:
+    paths = [folder / name for name in (RESULTS_FILE, NOTES_FILE, PAGE_FILE, "table.csv", "table.tex")]
+    with translate_write_errors(folder):
+        for path in (*paths, *(path for name in _FIGURES for path in _list_figure_files(folder / name))):
+            path.unlink(missing_ok=True)
+
+
+def _has_same_runs(former: Grid, grid: Grid) -> bool:
+    return (former.runs, former.references) == (grid.runs, grid.references)
 
 
 def _list_figure_files(stem: Path) -> list[Path]:
@@ -136,4 +194,5 @@ def _has_all_cells(former: Grid, cells: Collection[str], seeds: int) -> bool:
 
 
 def _has_all_runs(former: Grid, keys: Collection[str]) -> bool:
-    return all(name.partition("#")[0] in keys for name in former.runs)
+    former_keys = {*keys, *(IMPORTS_SUFFIX.sub("", key) for key in keys)}
+    return all(name.partition("#")[0] in former_keys for name in former.runs)

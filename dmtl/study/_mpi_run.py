@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
+import sys
 import tomllib
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import current_thread, main_thread
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -45,7 +49,7 @@ _Events = defaultdict[str, dict[int, dict[str, Any]]]
 def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
     """Compute one run as a job of MPI ranks on this machine. Some ranks may have no results, as after an attack.
 
-    Raises TransportError if the job could not start or was killed, which says nothing about the run.
+    Raises TransportError if the job could not start, which says nothing about the run.
     """
     from dmtl.experiment._defence.cut_warnings import warn_of_cuts
     from dmtl.experiment._planner.evaluations import shorten_interval
@@ -61,10 +65,10 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
         plan = plan_for_runner(config)
         nodes = [plan.node(rank) for rank in range(plan.topology.size)]
     except Exception as error:
-        return record_error(Done(key, []), error, study)
+        return record_error(Done(key, [], weakness=""), error, study)
     run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], describe_weakness(plan))
     config = msgspec.structs.replace(config, eval_every=shorten_interval(plan.config) or config.eval_every)
-    with TemporaryDirectory(prefix="dmtl-") as folder:
+    with _exit_on_termination(), TemporaryDirectory(prefix="dmtl-") as folder:
         settings_path = Path(folder, "settings.toml")
         run_folder = Path(folder, "run")
         settings_path.write_text(_format_stated_settings(config), encoding="utf-8")
@@ -83,6 +87,19 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
         if events["end"] and process.returncode != DivergedError.exit_code:
             return _read_results(run, plan, nodes, run_folder, events)
     return run._replace(why=_explain_failure(process, events))
+
+
+@contextmanager
+def _exit_on_termination() -> Iterator[None]:
+    """Turn SIGTERM into an exception, on which ``subprocess.run`` ends its job."""
+    if current_thread() is not main_thread():
+        yield
+        return
+    former_handler = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, former_handler)
 
 
 def _format_stated_settings(config: Config) -> str:
@@ -172,6 +189,8 @@ def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events)
     if fault := next(filter(_MACHINE_FAULT.match, errors), ""):
         raise TransportError(f"the MPI job of a run failed with {fault.rstrip('.')}. {RESTART_ADVICE}")
     is_killed = not 0 <= exit_code <= 128
+    if is_killed and any(events.values()):
+        return tag_sentence(Kind.DIED, f"its MPI job was killed (exit code {exit_code}).")
     if not is_killed and (events["round"] or events["failed"] or (errors and exit_code == ConfigError.exit_code)):
         return str(next(iter(errors), f"the job ended with {exit_code}"))
     # Open MPI frames its messages with lines of dashes, which are skipped.

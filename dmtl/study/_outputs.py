@@ -112,7 +112,8 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
     is_condensed = grid.has_suite and is_attack_open and "byzantine" not in grid.over
     layout = layout._replace(columns="attack") if is_condensed else layout
     layout = _complete_layout(grid, layout, bool(choose_metrics_by_data(results, layout)))
-    table = summarise_results(results, grid.over, layout, format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS)
+    same_ranks = format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
+    table = summarise_results(results, grid.over, layout, same_ranks, grid.list_missing(results))
     if may_join_graphs:
         table = _let_graphs_compete(table, layout, grid, results)
     notes = [Note(text, is_essential=False) for text in grid.notes]
@@ -123,11 +124,9 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
         table = _condense_attacks(table, layout._replace(rows=table.layout.rows), grid, results)
     if grid.has_suite and table.layout.worst == "attack":
         return table._replace(names_worst=True)
-    return (
-        restore_former_stars(table, results)
-        if format_version < FIRST_FORMAT_WITH_T_TESTS and not table.parts
-        else table
-    )
+    if format_version >= FIRST_FORMAT_WITH_T_TESTS or table.parts or any(cell.missing for cell in table.cells.values()):
+        return table
+    return restore_former_stars(table, results)
 
 
 def _condense_attacks(table: Table, layout: Layout, grid: Grid, results: Sequence[Result]) -> Table:
@@ -138,6 +137,7 @@ def _condense_attacks(table: Table, layout: Layout, grid: Grid, results: Sequenc
         [run._replace(settings={**run.settings, "scenario": scenarios[run.settings["attack"]]}) for run in results],
         {**grid.over, "scenario": ["no attack", "worst attack"]},
         layout._replace(columns="scenario", worst="attack"),
+        missing_runs=[{**run, "scenario": scenarios[run["attack"]]} for run in grid.list_missing(results)],
     )
     others = {
         name: [value for value in values if (name, value) != ("attack", no_attack)]
@@ -161,7 +161,8 @@ def _let_graphs_compete(table: Table, layout: Layout, grid: Grid, results: Seque
     sizes = {len(result.tasks) for result in results if result.tasks and layout.includes(result)}
     if layout.get_group(layout.rows) != ("topology",) or len(methods) > 1 or len(sizes) > 1:
         return table
-    joint_table = summarise_results(results, grid.over, layout._replace(rows=("topology",)))
+    joint_layout = layout._replace(rows=("topology",))
+    joint_table = summarise_results(results, grid.over, joint_layout, missing_runs=grid.list_missing(results))
     if sum(map(is_alone, joint_table.rows)) > 1:
         return table
     if joint_table.is_narrowed:  # Learning alone must be scored on the same ranks.

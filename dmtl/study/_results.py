@@ -115,6 +115,34 @@ class Grid(NamedTuple):
     """Sentences on those corrections since the study's format that affect any of its runs."""
     has_suite: bool = False
     """Whether the attacks include the suite 'standard', so that the table shows and names the worst."""
+    first_checked: Mapping[str, str] | None = None
+    """For stored keys without ``IMPORTS_SUFFIX``, the whole key that each stands for. Up to 0.20.0 it is None."""
+
+    def name_run(self, key: str) -> str:
+        """Return the values and the seed of a run, as in "(screen=median, seed=0)"."""
+        owner = key if key in self.runs else next(run for run, reference in self.references.items() if reference == key)
+        labels = sorted(self.runs[owner].items(), key=lambda label: label[0] == "seed")
+        return f"({'learning alone for ' * (owner != key)}{', '.join(f'{name}={value}' for name, value in labels)})"
+
+    def rename_runs(self, keys: Mapping[str, str]) -> Grid:
+        """Return the grid in which the runs that occur in ``keys`` have the keys that it gives them."""
+
+        def rename(name: str) -> str:
+            key, sign, number = name.partition("#")
+            return keys.get(key, key) + sign + number
+
+        return self._replace(
+            runs={rename(name): labels for name, labels in self.runs.items()},
+            references={rename(key): rename(reference) for key, reference in self.references.items()},
+            settings={rename(key): settings for key, settings in self.settings.items()},
+            asked={rename(name): outline for name, outline in self.asked.items()},
+        )
+
+    def list_missing(self, results: Sequence[Result]) -> list[Mapping[str, str]]:
+        """Return the values of the varied settings for each run that the ``results`` lack."""
+        keys = {result.key for result in results}
+        runs = (labels for name, labels in self.runs.items() if name.partition("#")[0] not in keys)
+        return [{name: labels[name] for name in self.over} for labels in runs]
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
         """Return the grid with each value of a varied setting replaced by its entry in ``labels``."""

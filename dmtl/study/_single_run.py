@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from dmtl._inputs.kinds import Kind, find_kind, tag_sentence
-from dmtl.core.errors import ConfigError, DivergedError
+from dmtl.core.errors import ConfigError, DivergedError, DmtlError
 from dmtl.experiment.families import is_screened_variant
 from dmtl.network.generators.common import name_nodes
 from dmtl.places import describe_user_frames
@@ -84,6 +84,14 @@ class Done(NamedTuple):
     def has_failed(self) -> bool:
         """Whether it was refused, or ended with an error other than divergence."""
         return not self.rows and Kind.DIVERGED not in self.kinds
+
+    @property
+    def is_final(self) -> bool:
+        """Whether another try would end likewise: it has results, has diverged, or was refused.
+
+        A refusal differs from an error in having no ``weakness``.
+        """
+        return not self.has_failed or self.weakness is None
 
 
 Run = Callable[[str, Mapping[str, Any]], Done]
@@ -230,7 +238,9 @@ def record_error(run: Done, error: Exception, study_folder: Path | None) -> Done
     if is_machine_fault(error):
         raise error
     if isinstance(error, ConfigError):
-        return Done(run.key, [], tag_sentence(find_kind(error.args[0]), str(error)))
+        is_refusal = error.__cause__ is None or isinstance(error.__cause__, DmtlError)  # Else it reports an exception.
+        reason = tag_sentence(find_kind(error.args[0]), str(error))
+        return Done(run.key, [], reason, weakness=None if is_refusal else "")
     if study_folder is None:
         raise error
     return run._replace(why=f"{type(error).__name__}: {error}{describe_user_frames(error)}")

@@ -3,54 +3,186 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
-from concurrent.futures.process import BrokenProcessPool
-from contextlib import contextmanager
+import traceback
+import warnings
+from collections import deque
+from collections.abc import Generator, Mapping
+from contextlib import suppress
 from functools import partial
-from multiprocessing import get_context
+from multiprocessing import Pipe, current_process, get_context, parent_process
+from multiprocessing.connection import Connection, wait
 from random import Random
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
-from time import perf_counter
+from threading import Thread
+from time import monotonic, perf_counter, sleep
 from typing import Any
 
 from dmtl.core.errors import TransportError
-from dmtl.study._single_run import (
-    RESTART_ADVICE,
-    Done,
-    Run,
-)
+from dmtl.runtime._own_process import prepare_own_process
+from dmtl.runtime._resources import measure_resident_memory
+from dmtl.runtime._threads import limit_threads
+from dmtl.runtime.memory import keep_freed_memory
+from dmtl.study._single_run import RESTART_ADVICE, Done, Run
 
-__all__ = ["choose_timed_runs", "compute_runs", "estimate_cost", "start_workers"]
+__all__ = ["KilledRunsError", "choose_timed_runs", "compute_runs", "estimate_cost"]
 
-QUEUED_RUNS_PER_WORKER = 3
-"""The number of runs that are submitted to each worker at a time."""
 _MAX_TIMED_RUNS = 6
 _SAFE_PATH = "PYTHONSAFEPATH"
+_PROBE_SECONDS = 10.0
+"""The longest time for which the first run is alone, so that it shows how much memory a worker needs."""
+_GRACE_SECONDS = 3.0
+"""The time that a worker has for ending."""
 
 
-@contextmanager
-def start_workers(count: int, initialise: Callable[[], None] | None = None) -> Iterator[ProcessPoolExecutor]:
-    """Yield a pool of new processes, which search for modules only where this process does.
+class KilledRunsError(TransportError):
+    """Some runs have killed their process, even when they ran alone. All other runs are done."""
 
-    ``multiprocessing`` starts them by ``python -c``, which prefers the files of the working folder to the standard
-    library until the parent's search path has arrived. It takes no flags for Python, so a variable prevents this. The
-    variable stays set while the pool is open, because workers start on demand.
+    def __init__(self, message: str, endings: Mapping[str, str]) -> None:
+        super().__init__(message)
+        self.endings = endings
+        """How the process of each run has ended, by the run's key."""
+
+
+class _Worker:
+    """A new process that computes one run at a time, and searches for modules only where this process does.
+
+    ``multiprocessing`` starts it by ``python -c``, which prefers the files of the working folder to the standard
+    library until the parent's search path has arrived. It takes no flags for Python, so a variable prevents this.
     """
-    user_value = os.environ.get(_SAFE_PATH)
-    os.environ[_SAFE_PATH] = "1"
+
+    def __init__(self) -> None:
+        self.key = ""
+        """The key of its run, which is empty until the process has started."""
+        self.connection, worker_end = Pipe()
+        user_value = os.environ.get(_SAFE_PATH)
+        self.process = get_context("spawn").Process(target=_serve, args=(worker_end, user_value), daemon=True)
+        os.environ[_SAFE_PATH] = "1"
+        try:
+            with worker_end:
+                self.process.start()
+        finally:
+            _restore_variable(user_value)
+
+    def close(self) -> str:
+        """Let the process end, or kill it if that takes too long. Return how it has ended."""
+        self.connection.close()
+        self.process.join(_GRACE_SECONDS)
+        self.process.kill()
+        self.process.join()
+        code = self.process.exitcode or 0
+        return f"signal {-code}" if code < 0 else f"exit code {code}"
+
+
+def compute_runs(
+    pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run, memory: int = 0, is_isolated: bool = False
+) -> Generator[Done, None, None]:
+    """Yield the results of the pending runs as they finish, from workers if ``jobs`` exceeds 1 or ``is_isolated``.
+
+    If the bytes of ``memory`` are given, only so many workers run that each has room for the largest run so far. A run
+    whose worker dies is tried again at the end, alone. Raises KilledRunsError afterwards if it dies again.
+    """
+    if jobs == 1 and not is_isolated:
+        yield from map(run, pending_runs, pending_runs.values())
+        return
+    endings = yield from _compute_in_workers(pending_runs, jobs, run, memory)
+    endings = yield from _compute_in_workers({key: pending_runs[key] for key in endings}, 1, run, 0)
+    for key, ending in endings.items():
+        settings = {
+            name: value
+            for name, value in pending_runs[key].items()
+            if name == "seed" or any(other.get(name) != value for other in pending_runs.values())
+        }
+        raise KilledRunsError(
+            f"a worker process of the study was killed ({ending}) in the run with {settings}, even when that ran "
+            f"alone. Runs that ended so: {len(endings)}; the others are done.",
+            endings,
+        )
+
+
+def _compute_in_workers(
+    pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run, memory: int
+) -> Generator[Done, None, dict[str, str]]:
+    """Yield the results of the runs. Return the keys of those whose worker has died, with how it has ended."""
+    waiting_keys = deque(pending_runs)
+    workers: dict[Any, _Worker] = {}
+    endings = {}
+    peak_bytes = 1
+    probe_end = monotonic() + _PROBE_SECONDS
+
+    def count_fitting_workers() -> int:
+        if not memory:
+            return jobs
+        return 1 if monotonic() < probe_end else min(jobs, max(1, memory // peak_bytes))
+
     try:
-        with ProcessPoolExecutor(count, get_context("spawn"), _prepare_worker, (user_value, initialise)) as pool:
-            yield pool
+        while waiting_keys or workers:
+            demand = len(waiting_keys) + sum(bool(worker.key) for worker in workers.values())
+            while len(workers) < min(demand, count_fitting_workers()):
+                worker = _Worker()
+                workers[worker.connection] = worker
+            ready_connections = wait(workers, timeout=1)
+            peak_bytes = max(peak_bytes, *(measure_resident_memory(worker.process.pid) for worker in workers.values()))
+            for worker in [workers[connection] for connection in ready_connections]:
+                try:
+                    outcome, worker_bytes = worker.connection.recv()
+                except (EOFError, OSError):
+                    endings[worker.key] = workers.pop(worker.connection).close()
+                    if not worker.key:
+                        raise TransportError(
+                            f"a worker process of the study could not start ({endings['']}). A script needs the guard "
+                            f'if __name__ == "__main__", and fewer jobs need less memory. {RESTART_ADVICE}'
+                        ) from None
+                    continue
+                if isinstance(outcome, Exception):
+                    raise outcome
+                if worker.key:
+                    yield outcome
+                    peak_bytes = max(peak_bytes, worker_bytes)
+                    probe_end = 0
+                if waiting_keys and len(workers) <= count_fitting_workers():
+                    worker.key = waiting_keys.popleft()
+                    with suppress(ConnectionError):  # The next wait finds that the worker has died.
+                        worker.connection.send((run, worker.key, pending_runs[worker.key]))
+                else:
+                    workers.pop(worker.connection).close()
     finally:
-        _restore_variable(user_value)
+        for worker in workers.values():  # Do not wait for runs that nobody wants.
+            worker.process.terminate()
+        for worker in workers.values():
+            worker.close()
+    return endings
 
 
-def _prepare_worker(user_value: str | None, initialise: Callable[[], None] | None) -> None:
-    _restore_variable(user_value)  # The user's code may start scripts that import the files beside them.
-    if initialise:
-        initialise()
+def _serve(connection: Connection, user_value: str | None) -> None:
+    """Answer each run with its result or its error, and the peak memory. The first answer says that it has started."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
+    Thread(target=_end_with_parent, daemon=True).start()
+    current_process().daemon = False  # The user's code may start processes too.
+    _restore_variable(user_value)  # It may also start scripts that import the files beside them.
+    warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
+    keep_freed_memory()
+    prepare_own_process()
+    outcome: Done | Exception | None = None
+    with limit_threads(), suppress(EOFError, ConnectionError):
+        while True:
+            connection.send((outcome, _measure_peak_memory()))
+            run, key, raw_config = connection.recv()
+            try:
+                outcome = run(key, raw_config)
+            except Exception as error:
+                error.add_note(f"In a worker process: {traceback.format_exc()}")
+                outcome = error
+
+
+def _end_with_parent() -> None:
+    """Wait until the study has been killed, and then end this worker."""
+    if parent := parent_process():
+        parent.join()
+        os.kill(os.getpid(), signal.SIGTERM)
+        sleep(_GRACE_SECONDS)
+        os._exit(1)
 
 
 def _restore_variable(user_value: str | None) -> None:
@@ -60,54 +192,10 @@ def _restore_variable(user_value: str | None) -> None:
         os.environ[_SAFE_PATH] = user_value
 
 
-def compute_runs(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
-    """Yield the results of the pending runs as they finish, using worker processes if ``jobs`` exceeds 1."""
-    if jobs == 1:
-        yield from map(run, pending_runs, pending_runs.values())
-        return
-    with start_workers(jobs, _initialise_worker) as workers:
-        remaining_runs, active_futures = iter(pending_runs.items()), set()
-        try:
-            while True:
-                for key, raw_config in remaining_runs:
-                    active_futures.add(workers.submit(_run_unless_orphaned, run, os.getpid(), key, raw_config))
-                    if len(active_futures) >= QUEUED_RUNS_PER_WORKER * jobs:
-                        break
-                if not active_futures:
-                    return
-                finished_futures, active_futures = wait(active_futures, return_when=FIRST_COMPLETED)
-                # Results are yielded before any error is raised.
-                for future in sorted(finished_futures, key=lambda future: future.exception() is not None):
-                    yield future.result()
-        except BrokenProcessPool:
-            raise TransportError(
-                f"a worker process of the study was killed, perhaps for lack of memory, which fewer --jobs than {jobs} "
-                f"would save. {RESTART_ADVICE}"
-            ) from None
-        except BaseException:  # Do not wait for runs that nobody wants. Without an error, 'with' waits for them.
-            workers.shutdown(wait=False, cancel_futures=True)
-            raise
-
-
-def _run_unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mapping[str, Any]) -> Done:
-    """Compute a run, or end this worker if the study was killed."""
-    if os.getppid() != parent_pid:
-        os._exit(1)
-    return run(key, raw_config)
-
-
-def _initialise_worker() -> None:
-    """Make a worker ignore keyboard interrupts, and spend less time on managing its memory."""
-    import signal
-    import warnings
-
-    from dmtl.runtime._own_process import prepare_own_process
-    from dmtl.runtime.memory import keep_freed_memory
-
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
-    warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
-    keep_freed_memory()
-    prepare_own_process()
+def _measure_peak_memory() -> int:
+    """Return the most bytes that this process, or one of its children, has occupied."""
+    unit = 1 if sys.platform == "darwin" else 1024
+    return max(getrusage(usage_scope).ru_maxrss for usage_scope in (RUSAGE_SELF, RUSAGE_CHILDREN)) * unit
 
 
 def choose_timed_runs(pending_runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
@@ -130,6 +218,4 @@ def _measure_cost(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
     """Compute a run, and return a result with only its seconds and the peak memory of its process in bytes."""
     start_time = perf_counter()
     run(key, raw_config)
-    unit = 1 if sys.platform == "darwin" else 1024
-    peak_bytes = max(getrusage(usage_scope).ru_maxrss for usage_scope in (RUSAGE_SELF, RUSAGE_CHILDREN)) * unit
-    return Done(key, [{"seconds": perf_counter() - start_time, "peak": peak_bytes}])
+    return Done(key, [{"seconds": perf_counter() - start_time, "peak": _measure_peak_memory()}])

@@ -16,7 +16,6 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +30,8 @@ from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.experiment.stages.method import HELD_OUT
-from dmtl.study._workers import start_workers
+from dmtl.study._single_run import Done
+from dmtl.study._workers import compute_runs
 from dmtl.study.board import NONE, Board, Errors, Place
 from dmtl.study.related import SETS, TASKS, load_related_tasks
 
@@ -134,12 +134,23 @@ def measure_errors(entries: Sequence[Place], seeds: Sequence[int], folder: str, 
     """Yield the errors of these entries of the board, one data set at a time. ``folder`` has the files of real sets."""
     names = dict.fromkeys(setting for _, setting, _ in entries)
     entries_by_set = {name: [entry for entry in entries if entry[1] == name] for name in names}
-    with start_workers(jobs) as pool:
-        pending_errors = {
-            name: pool.map(partial(_compute_errors, name, entries_by_set[name], folder), seeds) for name in names
-        }
-        for name, seed_errors in pending_errors.items():
-            yield dict(zip(entries_by_set[name], zip(*seed_errors, strict=True), strict=True))
+    draws = {
+        f"{name} {seed}": {"name": name, "entries": entries_by_set[name], "folder": folder, "seed": seed}
+        for name in names
+        for seed in seeds
+    }
+    results = compute_runs(draws, jobs, _compute_draw)
+    errors: dict[str, list[float]] = {}
+    for name in names:
+        while not all(f"{name} {seed}" in errors for seed in seeds):
+            result = next(results)
+            errors[result.key] = result.rows[0]["errors"]
+        seed_errors = [errors[f"{name} {seed}"] for seed in seeds]
+        yield dict(zip(entries_by_set[name], zip(*seed_errors, strict=True), strict=True))
+
+
+def _compute_draw(key: str, draw: Mapping[str, Any]) -> Done:
+    return Done(key, [{"errors": _compute_errors(**draw)}])
 
 
 def build_linear_task(data: Dataset) -> Task:

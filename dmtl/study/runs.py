@@ -14,6 +14,7 @@ import hashlib
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
 from pathlib import Path
 from time import monotonic
 from typing import Any
@@ -50,6 +51,7 @@ __all__ = [
     "run_on_mpi",
     "run_once",
     "show_progress",
+    "store_run",
 ]
 
 RUNS_FILE = "runs.jsonl"
@@ -97,12 +99,16 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         del settings["screen"]
     if any(isinstance(group.attack, GivenClass) for group in config.byzantine):
         del settings["byzantine"]
-    return hashlib.sha256(text.encode() + hash_files(settings)).hexdigest()
+    digests, suffix = hash_files(settings)
+    return hashlib.sha256(text.encode() + digests).hexdigest() + suffix
 
 
 def read_stored_runs(folder: Path) -> dict[str, Done]:
-    """Return the runs that all jobs of an array have stored in a folder, by their keys. Truncated lines are skipped."""
-    runs_by_key = {}
+    """Return the runs that all jobs of an array have stored in a folder, by their keys. Truncated lines are skipped.
+
+    The last line of a run counts, but an error does not replace the outcome of another try.
+    """
+    runs_by_key: dict[str, Done] = {}
     for file in sorted(folder.glob("runs*.jsonl")):
         lines: list[bytes] = []
         with skip_if_absent(file), open_regular(file) as stream:
@@ -117,7 +123,8 @@ def read_stored_runs(folder: Path) -> dict[str, Done]:
                     run = run._replace(why=reason, warnings=warnings)
             except (ValueError, TypeError):
                 continue
-            runs_by_key[run.key] = run
+            if run.key not in runs_by_key or run.is_final or not runs_by_key[run.key].is_final:
+                runs_by_key[run.key] = run
     return runs_by_key
 
 
@@ -127,20 +134,25 @@ def compute_and_store_runs(
     jobs: int,
     file_name: str = RUNS_FILE,
     run: Run = run_once,
+    memory: int = 0,
+    is_isolated: bool = False,
 ) -> Iterator[Done]:
-    """Compute the pending runs with ``run`` on ``jobs`` processes. Append each result to a file, and yield it."""
+    """Compute the pending runs as ``compute_runs`` does. Append each result to a file, and yield it."""
     with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
-        is_truncated = (folder / file_name).exists() and (folder / file_name).read_bytes()[-1:] not in (b"", b"\n")
-        file = (folder / file_name).open("a", encoding="utf-8")
-    with file:
-        if is_truncated:
-            file.write("\n")
-        for result in compute_runs(pending_runs, jobs, run):
-            with translate_write_errors(folder):
-                file.write(json.dumps(result._asdict() | {"kinds": result.kinds}) + "\n")
-                file.flush()
+        (folder / file_name).open("ab").close()
+    with closing(compute_runs(pending_runs, jobs, run, memory, is_isolated)) as results:
+        for result in results:
+            store_run(result, folder / file_name)
             yield result
+
+
+def store_run(run: Done, path: Path) -> None:
+    """Append a run to a file, on a new line even if the last one is truncated."""
+    with translate_write_errors(path.parent), path.open("a+b") as file:
+        file.seek(max(0, file.tell() - 1))
+        line_break = b"" if file.read(1) in (b"", b"\n") else b"\n"
+        file.write(line_break + json.dumps(run._asdict() | {"kinds": run.kinds}).encode() + b"\n")
 
 
 def show_progress(runs: Iterator[Done], count: int, quiet: bool = False) -> Iterator[Done]:

@@ -103,6 +103,8 @@ class Cell(NamedTuple):
     """Whether the values of ``Layout.worst`` differ in their results, so that naming one says something."""
     powerless: bool = False
     """Whether the attack had no way to act in any of its runs."""
+    missing: int = 0
+    """The number of its runs that are still to come, if it takes the worst or the mean of several combinations."""
 
     def average_pairs(self) -> NDArray[np.float64]:
         """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
@@ -198,11 +200,16 @@ class Table(NamedTuple):
 
 
 def summarise_results(
-    results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout, same_ranks: bool = True
+    results: Sequence[Result],
+    over: Mapping[str, Sequence[str]],
+    layout: Layout,
+    same_ranks: bool = True,
+    missing_runs: Sequence[Mapping[str, str]] = (),
 ) -> Table:
     """Return the table of the ``results`` of a study that varies the settings ``over``.
 
     With ``same_ranks``, the cells score the same ranks where they can, and otherwise all honest ranks of each run.
+    ``missing_runs`` has the settings of each run that an unfinished study lacks.
 
     Raises ConfigError for a setting or value that the study does not have, a metric that some runs lack, or a table
     without a cell.
@@ -249,12 +256,33 @@ def summarise_results(
         *matching_notes,
     ]
     unfair_contests = {*map(make_contest_key, unmatched_results)}
+    gaps = _count_missing_runs(results, missing_runs, layout)
+    unfair_contests |= {(layout.get_group(row), column) for row, column in gaps}
     cells = {
-        (row, column): cell._replace(best=False) if (layout.get_group(row), column) in unfair_contests else cell
+        (row, column): cell._replace(
+            best=cell.best and (layout.get_group(row), column) not in unfair_contests, missing=gaps[row, column]
+        )
         for (row, column), cell in table.cells.items()
     }
     scored = count_scored_ranks(compared_results, scored_results)
     return table._replace(cells=cells, notes=notes, scored=scored, is_narrowed=scored_results != nested_results)
+
+
+def _count_missing_runs(
+    results: Sequence[Result], missing_runs: Sequence[Mapping[str, str]], layout: Layout
+) -> Counter[tuple[Row, str]]:
+    """Return how many runs, or partners of runs, each cell lacks, if it covers several combinations.
+
+    In any other cell the number of seeds shows what is missing.
+    """
+    gaps = Counter(tuple(settings.values()) for settings in missing_runs)
+    counts = defaultdict[tuple[Row, str], dict[Row, int]](dict)
+    for settings in (*(result.settings for result in results), *missing_runs) if gaps else ():
+        if all(settings[name] in values for name, values in layout.where.items()):
+            combination = tuple(settings.values())
+            partner = tuple({**settings, **layout.against}.values())
+            counts[layout.locate(settings)][combination] = max(gaps[combination], gaps[partner])
+    return +Counter({position: sum(parts.values()) for position, parts in counts.items() if len(parts) > 1})
 
 
 def _leave_out_baseline(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Layout:

@@ -109,6 +109,8 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
         entries.append(("diverged", "in at least one of the runs."))
     if any(cell.failed for cell in cells):
         entries.append(("failed", "runs that were refused or ended with an error. A mean of the others may flatter."))
+    if any(cell.missing for cell in cells):
+        entries.append(("missing", "runs that are still to come, before which no competing cell gets a star."))
     for field, (sign, meaning) in _MARKS.items():
         if any(getattr(cell, field) for cell in cells):
             entries.append((sign, f"{meaning}."))
@@ -190,6 +192,8 @@ def condense_notes(notes: Sequence[Note]) -> list[str]:
 
 def describe_shortfall(cell: Cell, seeds: int) -> str:
     """Return a text such as "2 of 5 failed" or "3 of 5 seeds" for an incomplete cell, and otherwise an empty string."""
+    if cell.missing:
+        return f"{cell.failed} failed, " * bool(cell.failed) + f"{cell.missing} run{'s' * (cell.missing > 1)} missing"
     if cell.failed:
         return f"{cell.failed} of {cell.runs} failed"
     return f"{cell.seeds} of {seeds} seeds" if 0 < cell.seeds < seeds else ""
@@ -198,7 +202,7 @@ def describe_shortfall(cell: Cell, seeds: int) -> str:
 def can_rank_over_data_sets(table: Table) -> bool:
     """Return whether the table has several rows, several data sets as columns, and no missing cell or failed run."""
     is_complete = all((row, column) in table.cells for row in table.rows for column in table.columns)
-    is_complete = is_complete and not any(cell.failed for cell in table.cells.values())
+    is_complete = is_complete and not any(cell.failed or cell.missing for cell in table.cells.values())
     return table.layout.columns == "data" and is_complete and len(table.rows) > 1 and len(table.columns) > 1
 
 
@@ -480,6 +484,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     layout = table.layout
     has_marks = any(cell.beyond for cell in table.cells.values())
     has_gaps = any(describe_shortfall(cell, table.seeds) for cell in table.cells.values())
+    has_missing = any(cell.missing for cell in table.cells.values())
     has_unconverged = any(cell.unconverged for cell in table.cells.values())
     has_personalised = any(cell.own is not None for cell in table.cells.values())
     has_baselines = any(cell.pairs for cell in table.cells.values())
@@ -494,6 +499,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
             record |= {f"worst_{layout.worst}": cell.worst} if layout.worst else {}
             record |= {"beyond_guarantee": int(cell.beyond)} if has_marks else {}
             record |= {"seeds": cell.seeds, "failed": cell.failed} if has_gaps else {}
+            record |= {"missing": cell.missing} if has_missing else {}
             record |= {"unconverged": int(cell.unconverged)} if has_unconverged else {}
             if has_personalised:
                 unpersonalised_mean = cell.mean if cell.own is None else cell.own

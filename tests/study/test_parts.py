@@ -58,8 +58,8 @@ def die(key: str, raw: dict) -> None:
 
 
 def test_a_killed_worker_gives_one_sentence(tmp_path):
-    with pytest.raises(TransportError, match=r"worker process of the study was killed.*--jobs.*again"):
-        list(runs.compute_and_store_runs({"key": {}}, tmp_path, 2, run=die))
+    with pytest.raises(TransportError, match=r"worker process of the study was killed \(signal 9\).*'seed': 3"):
+        list(runs.compute_and_store_runs({"key": {"seed": 3}}, tmp_path, 2, run=die))
     assert not runs.read_stored_runs(tmp_path)
 
 

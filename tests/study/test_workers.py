@@ -7,19 +7,20 @@ from importlib import import_module
 import pytest
 
 from dmtl.study import _workers
-from dmtl.study._workers import estimate_cost, start_workers
+from dmtl.study._workers import compute_runs, estimate_cost
 from tests.support.commands import dmtl
 
 
 def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_path, monkeypatch):
     (tmp_path / "signal.py").write_text("open('marker', 'w').close()")
     (tmp_path / "code").mkdir()
-    (tmp_path / "code" / "own_work.py").write_text("import os\ndef work(): return os.getenv('PYTHONSAFEPATH', 'unset')")
+    (tmp_path / "code" / "own_work.py").write_text(
+        "import os\ndef work(*_): return os.getenv('PYTHONSAFEPATH', 'unset')"
+    )
     monkeypatch.setattr(sys, "path", [*filter(None, sys.path), str(tmp_path / "code")])
     monkeypatch.delenv("PYTHONSAFEPATH", raising=False)
     monkeypatch.chdir(tmp_path)
-    with start_workers(1) as workers:
-        assert workers.submit(import_module("own_work").work).result() == "unset"
+    assert [*compute_runs({"key": {}}, 2, import_module("own_work").work)] == ["unset"]
     assert not (tmp_path / "marker").exists()
     assert "PYTHONSAFEPATH" not in os.environ
 

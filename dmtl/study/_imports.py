@@ -1,0 +1,104 @@
+"""The files that the user's code imports, and whether this process has loaded their present content."""
+
+from __future__ import annotations
+
+import ast
+import marshal
+import os
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import find_spec
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+
+from dmtl.places import LOADED_SOURCES, is_installed, is_user_file
+
+__all__ = ["find_outdated_file", "follow_imports", "list_imports"]
+
+_BYTECODE_HEADER = 16
+
+
+@lru_cache(maxsize=2**12)
+def list_imports(source: bytes) -> list[tuple[int, list[str]]]:
+    """Return the number of leading dots and the parts of each name that a source imports, also within functions."""
+    imports = []
+    with suppress(SyntaxError, ValueError):  # The run reports the error in the file.
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Import):
+                imports += [(0, alias.name.split(".")) for alias in node.names]
+            elif isinstance(node, ast.ImportFrom):
+                package = node.module.split(".") if node.module else []
+                imports += [(node.level, [*package, alias.name]) for alias in node.names]
+    return imports
+
+
+def follow_imports(files: Iterable[str]) -> dict[str, bytes]:
+    """Return the contents of the ``files`` and of all that they import, except libraries, without running any."""
+    sources: dict[str, bytes] = {}
+    waiting_files = [*files]
+    while waiting_files:
+        if (file := waiting_files.pop()) not in sources:
+            with suppress(OSError):  # The run reports the error if it needs the file.
+                sources[file] = Path(file).read_bytes()
+                for level, parts in list_imports(sources[file]):
+                    waiting_files += _locate_import(Path(file), level, parts)
+    return sources
+
+
+def _locate_import(file: Path, level: int, parts: list[str]) -> Iterator[str]:
+    """Yield the user's files that one import in a ``file`` can run."""
+    folders = [str(folder) for folder in file.parents[level - 1 : level]]
+    if parts[0] in ("importlib", "pkgutil") and file.with_name("__init__.py").is_file():
+        yield from map(str, file.parent.rglob("*.py"))  # Such a package may import its modules by computed names.
+    for index, name in enumerate(parts):
+        if name == "*":
+            yield from (str(path) for folder in folders for path in Path(folder).glob("*.py"))
+        try:
+            spec = PathFinder.find_spec(name, folders) if level or index else find_spec(name)
+        except (ImportError, ValueError):  # The module __main__ may have no spec.
+            return
+        if spec is None or (spec.origin and not (level or index or is_user_file(spec))):
+            return
+        if spec.origin and not is_installed(spec.origin):  # A namespace package may also have installed parts.
+            yield spec.origin
+        folders = [*(spec.submodule_search_locations or ())]
+
+
+def find_outdated_file(sources: Mapping[str, bytes]) -> str:
+    """Return a file that this process has loaded with another content than in ``sources``, or an empty string."""
+    specs = {module: module.__spec__ for module in [*sys.modules.values()] if type(module) is ModuleType}
+    modules = {module: spec for module, spec in specs.items() if spec and spec.origin in sources}
+    for spec in modules.values():
+        file = str(spec.origin)
+        if file not in LOADED_SOURCES or LOADED_SOURCES[file][0] is not spec:  # The user has imported or reloaded it.
+            source = Path(file).read_bytes()
+            if _has_other_code(spec, source, modules):
+                return file
+            LOADED_SOURCES[file] = spec, source
+        if LOADED_SOURCES[file][1] != sources[file]:
+            return file
+    return ""
+
+
+def _has_other_code(spec: ModuleSpec, source: bytes, modules: Iterable[ModuleType]) -> bool:
+    """Return whether a module's cached bytecode, or its functions in any of the ``modules``, differ from a source."""
+    if type(spec.loader) is not SourceFileLoader:  # Other loaders may rewrite the code.
+        return False
+    try:
+        codes = [compile(source, str(spec.origin), "exec", dont_inherit=True)]
+    except SyntaxError:
+        return True
+    for code in codes:
+        codes += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
+    members = [member for module in modules for member in vars(module).values()]
+    members += [member for owner in members if isinstance(owner, type) for member in vars(owner).values()]
+    functions = [vars(member).get("__wrapped__", member) for member in members if isinstance(member, FunctionType)]
+    loaded_codes = [function.__code__ for function in functions if isinstance(function, FunctionType)]
+    cached = Path(spec.cached or "")
+    is_cache_renewed = cached.is_file() and os.access(cached.parent, os.W_OK) and not sys.dont_write_bytecode
+    if is_cache_renewed and marshal.loads(cached.read_bytes()[_BYTECODE_HEADER:]) != codes[0]:
+        return True
+    return any(code.co_filename == spec.origin and code not in codes for code in loaded_codes)
