@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import os
 import re
-import sys
-from array import array
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from time import sleep
 from typing import Any
 
 from dmtl.cli._console import format_bytes, format_count, print_notice
 from dmtl.cli._diagnosis import count_local_ranks
 from dmtl.cli._figures import Request
 from dmtl.cli.options import require_code_consent
-from dmtl.core.errors import ConfigError, DmtlError, TransportError
+from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.experiment.settings import resolve_entries
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE
@@ -28,9 +25,9 @@ from dmtl.runtime._resources import (
     measure_free_memory,
     measure_resident_memory,
 )
-from dmtl.runtime.links.failures import is_fault_tolerant
-from dmtl.runtime.mpi.watchdog import disarm, is_first_on_machine
-from dmtl.runtime.mpi.world import detect_launcher, start_mpi
+from dmtl.runtime.mpi._roll_call import notice_dead_processes
+from dmtl.runtime.mpi.watchdog import is_first_on_machine
+from dmtl.runtime.mpi.world import detect_launcher
 from dmtl.study._advice import advise_on_study
 from dmtl.study._computing import check_for_killed_runs, compute_missing_runs, describe_marked_runs
 from dmtl.study._figures import write_table_figure
@@ -105,7 +102,7 @@ def parse_study(file: str, over: Sequence[str], seeds: int | None, **flags: Any)
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:
     """Compute the study that the ``options`` describe, as ``compute_study`` does, and return the exit code."""
     try:
-        with _notice_dead_processes():
+        with notice_dead_processes(f"a process of the study was killed before its end. {RESTART_ADVICE}"):
             compute_study(*parse_study(**options), jobs, dry_run, quiet, part, mpi, may_move=not options.get("out"))
     except DmtlError as error:
         if detect_launcher().size == 1:
@@ -115,31 +112,6 @@ def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **o
             print_notice(f"error: {error}")
         return error.exit_code
     return 0
-
-
-@contextmanager
-def _notice_dead_processes() -> Iterator[None]:
-    """Under ULFM, whose launcher overlooks deaths, wait for all processes. Raise TransportError if one has died."""
-    world = None
-    if is_fault_tolerant() and detect_launcher().size > 1:
-        with suppress(TransportError):  # A study does not need MPI.
-            world = start_mpi(finalize=False)
-        disarm()
-    if world is None:
-        yield
-        return
-    from mpi4py import MPI
-
-    try:
-        yield
-    finally:
-        if not isinstance(sys.exception(), KeyboardInterrupt):
-            request = world.Iagree(array("i", [1]))
-            try:
-                while not request.Test():
-                    sleep(0.1)
-            except MPI.Exception:
-                raise TransportError(f"a process of the study was killed before its end. {RESTART_ADVICE}") from None
 
 
 @keep_first_files()

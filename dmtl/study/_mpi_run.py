@@ -8,9 +8,10 @@ import subprocess
 import sys
 import tomllib
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
+from subprocess import PIPE
 from tempfile import TemporaryDirectory
 from threading import current_thread, main_thread
 from typing import TYPE_CHECKING, Any
@@ -68,16 +69,14 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
         return record_error(Done(key, [], weakness=""), error, study)
     run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], describe_weakness(plan))
     config = msgspec.structs.replace(config, eval_every=shorten_interval(plan.config) or config.eval_every)
-    with _exit_on_termination(), TemporaryDirectory(prefix="dmtl-") as folder:
+    with TemporaryDirectory(prefix="dmtl-") as folder:
         settings_path = Path(folder, "settings.toml")
         run_folder = Path(folder, "run")
         settings_path.write_text(_format_stated_settings(config), encoding="utf-8")
         job = build_mpirun_command(
             len(nodes), ["-m", "dmtl", "run", "--config", str(settings_path), "--trust-code", "--out", str(run_folder)]
         )
-        process = subprocess.run(
-            job, env=build_job_environment(), capture_output=True, text=True, errors="replace", check=False
-        )
+        process = _run_job(job, build_job_environment())
         events: _Events = defaultdict(dict)
         for rank, log in read_rank_logs(run_folder).items() if run_folder.exists() else ():
             for event in read_events(log)[0]:
@@ -89,17 +88,20 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
     return run._replace(why=_explain_failure(process, events))
 
 
-@contextmanager
-def _exit_on_termination() -> Iterator[None]:
-    """Turn SIGTERM into an exception, on which ``subprocess.run`` ends its job."""
-    if current_thread() is not main_thread():
-        yield
-        return
-    former_handler = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, former_handler)
+def _run_job(command: Sequence[str], environment: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
+    """Run a launcher. If this process is interrupted or terminated, the launcher first ends its ranks."""
+    with ExitStack() as stack:
+        if current_thread() is main_thread():
+            former_handler = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+            stack.callback(signal.signal, signal.SIGTERM, former_handler)
+        process = subprocess.Popen(command, env=environment, stdout=PIPE, stderr=PIPE, text=True, errors="replace")
+        try:
+            stdout, stderr = process.communicate()
+        except BaseException:
+            process.terminate()
+            process.communicate()
+            raise
+    return subprocess.CompletedProcess(command, process.returncode, stdout, stderr)
 
 
 def _format_stated_settings(config: Config) -> str:

@@ -1,0 +1,195 @@
+"""A stored run belongs to the code and the data that its key names."""
+
+import importlib
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+import dmtl
+from dmtl.study._files import IMPORTS_SUFFIX
+from dmtl.study._imports import follow_imports
+from dmtl.study.runs import read_stored_runs
+from tests.support import commands
+from tests.support.studies import CALLS_PER_RUN, COMMAND, STUDY, Project
+from tests.support.waiting import TIMEOUT
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+OPTIONS = {"data": "rows.csv", "target": "y", "task": "site", "topology": "complete", "rounds": 2}
+RULES = "src/project/rules.py"
+
+
+def restart_interpreter():
+    dmtl.places._load_file.cache_clear()
+    for name in ("mine.py", "project", "project.rules"):
+        sys.modules.pop(name, None)
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [str(tmp_path / "src"), *sys.path])
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield Project(tmp_path)
+    restart_interpreter()
+
+
+def run_study(out=None, **options):
+    study = dmtl.run_study(
+        {"screen": ["mine.py:screen"]}, seeds=2, out=out, algorithm="diffusion", **OPTIONS, **options
+    )
+    return study.summary()["mean"].tolist()
+
+
+def start(out="kept"):
+    return commands.dmtl(*STUDY, "--seeds", "2", "--jobs", "1", "--out", out)
+
+
+def simulate():
+    dmtl.simulate(
+        "complete", data="synthetic:rows=9", ranks=3, rounds=1, algorithm="diffusion", screen="mine.py:screen"
+    )
+
+
+@pytest.mark.parametrize("load", [simulate, lambda: run_study("kept")])
+def test_an_interpreter_runs_the_edited_file(project, load):
+    load()
+    project.edit("mine.py", 1)
+    means = run_study("kept")
+    restart_interpreter()
+    assert means == run_study()
+
+
+@pytest.mark.parametrize("loader", ["simulate", "study", "import", "import without bytecode"])
+def test_an_edited_module_stops_the_study_until_it_is_loaded_again(project, loader, monkeypatch):
+    monkeypatch.setattr(sys, "dont_write_bytecode", loader != "import")
+    {"simulate": simulate, "study": run_study}.get(loader, lambda: importlib.import_module("project.rules"))()
+    project.edit(RULES, 1)
+    if loader == "import without bytecode":  # Only functions can then be compared.
+        (project.folder / RULES).write_text("def centre(rows): return rows[0]")
+    with pytest.raises(dmtl.ConfigError, match=r"rules\.py has been edited.*Restart the interpreter"):
+        run_study("kept")
+    assert not read_stored_runs(project.folder / "kept")
+    importlib.reload(sys.modules["project.rules"])
+    means = run_study("kept")
+    restart_interpreter()
+    assert means == run_study()
+
+
+def test_a_module_that_the_user_has_imported_keeps_its_state(project):
+    plain_means = run_study()
+    restart_interpreter()
+    importlib.import_module("project.rules").SHIFT = 1
+    os.utime(RULES)
+    assert run_study() != plain_means
+
+
+def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
+    start()
+    (project.folder / "src/project/plots.py").write_text("")
+    assert "6 runs, 6 of them done" in start().stderr
+    for version, done_count in ((1, 4), (0, 6)):
+        project.edit(RULES, version)
+        restart_interpreter()
+        assert f"6 runs, {done_count} of them done" in start().stderr
+
+
+def test_imports_are_followed_through_packages_but_not_into_libraries(project):
+    files = {
+        "project/rules.py": "import numpy, dmtl, json\nfrom . import near\ndef late():\n from spaced.inner import far",
+        "project/near.py": "from .plugins import X",
+        "project/plugins/__init__.py": "import importlib",
+        "project/plugins/computed.py": "from ..rules import *",
+        "spaced/inner/far.py": "not Python",
+        "project/unused.py": "",
+    }
+    for name, text in files.items():
+        (project.folder / "src" / name).parent.mkdir(parents=True, exist_ok=True)
+        (project.folder / "src" / name).write_text(text)
+    names = {os.path.relpath(file, "src") for file in follow_imports([os.path.abspath("mine.py")])}
+    assert names == {"../mine.py", "project/__init__.py", *files} - {"project/unused.py"}
+    assert "project" not in sys.modules
+
+
+def test_runs_whose_imports_an_earlier_release_did_not_check_stay_until_the_next_edit(project):
+    start()
+    grid_file, runs_file = project.folder / "kept/study.json", project.folder / "kept/runs.jsonl"
+    grid = json.loads(IMPORTS_SUFFIX.sub("", grid_file.read_text()))
+    del grid["first_checked"]
+    grid_file.write_text(json.dumps(grid))
+    runs_file.write_text(lines := IMPORTS_SUFFIX.sub("", runs_file.read_text()))
+    for _ in range(2):
+        assert " ".join(start().stderr.split()).count("did not check the files") == 1
+        assert runs_file.read_text() == lines
+        assert json.loads(grid_file.read_text())["runs"] == grid["runs"]
+    project.edit(RULES, 1)
+    restart_interpreter()
+    printed = " ".join(start().stderr.split())
+    assert "4 of them done" in printed
+    assert "did not check" not in printed
+
+
+@pytest.mark.parametrize(
+    ("statement", "code"),
+    [
+        ("shutil.copy('rows.csv.1', 'rows.csv')", 2),
+        ("os.replace(shutil.copy('rows.csv', 'copy'), 'rows.csv')", 0),
+        ("shutil.copy('mine.py.1', 'mine.py')", 0),
+    ],
+)
+def test_a_study_keeps_to_its_first_files_or_stops(project, statement, code):
+    project.plan_accident(CALLS_PER_RUN, statement)
+    done = start()
+    assert (done.code, "rows.csv has changed while" in done.stderr) == (code, bool(code))
+    for name in Project.FILES:
+        project.edit(name, 0)
+    assert start().code == start("new").code == 0
+    assert project.read_results("kept") == project.read_results("new")
+
+
+def test_a_run_whose_data_are_replaced_and_put_back_is_computed_again(project, monkeypatch):
+    versions = [1]
+
+    def run_once(*arguments, **options):
+        if versions:
+            project.edit("rows.csv", versions.pop())
+        result = dmtl.study.runs.run_once(*arguments, **options)
+        if (project.folder / "rows.csv").read_text() != (project.folder / "rows.csv.0").read_text():
+            project.edit("rows.csv", 0)
+        return result
+
+    monkeypatch.setattr("dmtl.study._api.run_once", run_once)
+    assert run_study() == run_study()
+
+
+def test_the_log_of_a_study_may_lie_among_its_data(project):
+    (project.folder / "sites").mkdir()
+    for site in "abc":
+        (project.folder / f"sites/{site}.csv").write_text("x,y\n" + "".join(f"{x},{x * x % 7}\n" for x in range(20)))
+    options = "study --data sites --target y --rounds 2 --seeds 1 --jobs 1 --over screen=median --out kept"
+    with (project.folder / "sites/study.log").open("w") as log:
+        assert subprocess.run([*COMMAND, *options.split()], stderr=log, timeout=TIMEOUT).returncode == 0
+
+
+def test_a_passing_error_is_tried_again_also_by_a_part_and_a_refusal_is_not(project):
+    project.plan_accident(CALLS_PER_RUN, "raise RuntimeError('the device is full')")
+    assert "the device is full" in start().stderr
+    for part in ("1/2", "2/2"):
+        commands.dmtl(*STUDY, "--seeds", "2", "--jobs", "1", "--out", "kept", "--part", part)
+    assert "6 of them done" in start().stderr
+    start("new")
+    assert project.read_results("kept") == project.read_results("new")
+    options = "study --ranks 4 --rounds 2 --seeds 1 --jobs 1 --link age=3 --over algorithm=extra,diffusion --out other"
+    assert "1 run failed" in commands.dmtl(*options.split()).stderr
+    assert "3 runs, 3 of them done" in commands.dmtl(*options.split()).stderr
+
+
+def test_the_study_that_ends_last_takes_the_whole_folder(project):
+    other_study = [*STUDY[:-1], "screen=average", "--seeds", "1", "--jobs", "1", "--out", "kept"]
+    project.plan_accident(CALLS_PER_RUN, f"from tests.support.commands import dmtl; dmtl(*{other_study})")
+    assert "another study has used kept meanwhile" in start().stderr
+    report = commands.dmtl("report", "kept", "--format", "csv").stdout
+    assert "mine.py" in report
+    assert report == (project.folder / "kept/table.csv").read_text()

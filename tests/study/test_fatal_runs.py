@@ -1,0 +1,84 @@
+"""A run that kills its process costs only itself, and no worker outlives its study."""
+
+import os
+import signal
+import subprocess
+
+import pytest
+
+from dmtl.study.runs import read_stored_runs
+from tests.support.studies import CALLS_PER_RUN, COMMAND, STUDY, Project
+from tests.support.waiting import TIMEOUT, wait_until
+
+FATAL_SCREEN = "import os\ndef screen(rows):\n    os.kill(os.getpid(), 9)\n"
+ARGUMENTS = (*STUDY, "--seeds", "2", "--out", "kept")
+SLEEP = "Path('pid').write_text(str(os.getpid())); Path('asleep').touch(); time.sleep(3600)"
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Project(tmp_path)
+
+
+def start(*arguments):
+    return subprocess.run([*COMMAND, *ARGUMENTS, *arguments], capture_output=True, text=True, timeout=TIMEOUT)
+
+
+def count_results(project):
+    return sum(bool(run.rows) for run in read_stored_runs(project.folder / "kept").values())
+
+
+def has_ended(pid):
+    state = subprocess.run(["ps", "-o", "stat=", "-p", pid], capture_output=True, text=True).stdout.strip()
+    return state[:1] in ("", "Z")
+
+
+@pytest.mark.parametrize("jobs", ["1", "2"])
+def test_the_other_runs_are_computed_and_the_fatal_ones_are_named(project, jobs):
+    (project.folder / "mine.py").write_text(FATAL_SCREEN)
+    if jobs == "1":
+        assert start("--jobs", jobs).returncode == -signal.SIGKILL
+    done = start("--jobs", jobs)
+    assert (done.returncode, count_results(project)) == (4, 4)
+    for seed in (0, 1):
+        assert f"(screen=mine.py:screen, seed={seed})" in " ".join(done.stderr.split("error:")[1].split())
+
+
+def test_a_script_without_a_guard_is_told_so_at_once(project):
+    (project.folder / "script.py").write_text("import dmtl\ndmtl.run_study({'screen': ['median']}, ranks=3, jobs=2)")
+    done = subprocess.run([COMMAND[0], "script.py"], capture_output=True, text=True, timeout=TIMEOUT)
+    assert "could not start (exit code 1). A script needs the guard" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("number", "flags"),
+    [(signal.SIGINT, ()), (signal.SIGKILL, ()), pytest.param(signal.SIGKILL, ("--mpi",), marks=pytest.mark.mpi)],
+)
+def test_a_signal_to_the_study_ends_a_busy_worker(project, number, flags):
+    project.plan_accident(2, SLEEP)
+    study = subprocess.Popen([*COMMAND, *ARGUMENTS, "--jobs", "2", *flags], stderr=subprocess.PIPE)
+    wait_until((project.folder / "asleep").exists, study)
+    if not flags:
+        wait_until(lambda: count_results(project), study)
+    study.send_signal(number)
+    study.communicate(timeout=TIMEOUT)  # The workers share the pipe.
+    wait_until(lambda: has_ended((project.folder / "pid").read_text()))
+    assert study.returncode == (130 if number == signal.SIGINT else -number)
+    assert flags or count_results(project)
+
+
+@pytest.mark.mpi
+def test_under_ulfm_a_killed_process_gives_an_exit_code_and_the_next_start_finishes(project, mpirun, ulfm):
+    project.plan_accident(CALLS_PER_RUN, "os.kill(os.getpid(), signal.SIGKILL)")
+    done = mpirun(2, *COMMAND[1:], *ARGUMENTS, "--jobs", "1", launcher=ulfm)
+    assert (done.returncode, done.stderr.count("was killed before its end")) == (4, 1)
+    assert mpirun(2, *COMMAND[1:], *ARGUMENTS, "--jobs", "1", launcher=ulfm).returncode == 0
+    assert os.path.exists("kept/table.csv")
+
+
+@pytest.mark.mpi
+def test_under_mpirun_the_next_start_gets_past_a_fatal_run(project, mpirun):
+    (project.folder / "mine.py").write_text(FATAL_SCREEN)
+    codes = [mpirun(2, *COMMAND[1:], *ARGUMENTS, "--seeds", "1", "--jobs", "1").returncode for _ in range(2)]
+    assert (bool(codes[0]), codes[1], count_results(project)) == (True, 4, 2)
