@@ -20,7 +20,9 @@ from dmtl.legacy.members import restore_former_members
 __all__ = ["describe_user_frames", "guard_imports", "load_object", "run_checks"]
 
 LOADED_SOURCES: dict[str, tuple[ModuleSpec, bytes]] = {}
-"""The spec of each loaded module of the user, and the content from which it was loaded, by its file."""
+"""The spec of each imported module of the user, and the content from which it was loaded, by its file."""
+RUN_SOURCES: dict[str, bytes] = {}
+"""The content with which each FILE.py was run."""
 
 _MAX_FRAMES = 8
 _LIBRARIES = frozenset((*sys.stdlib_module_names, "numpy", "scipy", "torch"))
@@ -69,7 +71,7 @@ def load_object(import_path: str, purpose: str) -> Any:
 
 def is_user_file(spec: ModuleSpec) -> bool:
     """Return whether a module has a file, and belongs neither to an installed library nor to Python or dmtl."""
-    package = "" if spec.name.endswith(".py") else spec.name.partition(".")[0]
+    package = spec.name.partition(".")[0]
     is_library = package == "dmtl" or package in sys.stdlib_module_names
     return spec.has_location and not (is_library or is_installed(str(spec.origin)))
 
@@ -87,9 +89,10 @@ def _record_sources() -> Iterator[None]:
         yield
     finally:
         for module in [*sys.modules.values()][module_count:]:
-            if isinstance(spec := getattr(module, "__spec__", None), ModuleSpec) and is_user_file(spec):
+            spec = getattr(module, "__spec__", None)
+            if isinstance(spec, ModuleSpec) and is_user_file(spec) and not spec.name.endswith(".py"):
                 with suppress(OSError):
-                    LOADED_SOURCES.setdefault(str(spec.origin), (spec, Path(str(spec.origin)).read_bytes()))
+                    LOADED_SOURCES[str(spec.origin)] = spec, Path(str(spec.origin)).read_bytes()
 
 
 def forget_edited_files() -> None:
@@ -97,10 +100,11 @@ def forget_edited_files() -> None:
 
     Imported modules stay as they are, because the user's program may hold them too.
     """
-    for path, (_, source) in LOADED_SOURCES.items():
+    for path, source in [*RUN_SOURCES.items(), *((path, source) for path, (_, source) in LOADED_SOURCES.items())]:
         with suppress(OSError):
             if Path(path).read_bytes() != source:
                 _load_file.cache_clear()
+                RUN_SOURCES.clear()
 
 
 @cache
@@ -117,9 +121,9 @@ def _load_file(path: str, user_path: str) -> ModuleType:
     _add_to_search_path(str(Path(path).parent))
     module = sys.modules[user_path] = module_from_spec(spec)
     try:
-        LOADED_SOURCES[path] = spec, Path(path).read_bytes()
+        RUN_SOURCES[path] = Path(path).read_bytes()
         # Cached bytecode would hide an edit that keeps the size of the file and the second of its last change.
-        exec(compile(LOADED_SOURCES[path][1], path, "exec", dont_inherit=True), vars(module))
+        exec(compile(RUN_SOURCES[path], path, "exec", dont_inherit=True), vars(module))
     except Exception as error:  # The user's code may raise anything.
         del sys.modules[user_path]
         raise ConfigError(

@@ -43,6 +43,7 @@ _UNCHECKED_NOTE = (
     "Runs of an earlier release stay, although it did not check the files that your code imports from other folders. "
     "If you have edited these since, repeat the study with another --out."
 )
+_MAX_TAKEOVERS = 5
 _FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust")
 
 
@@ -127,12 +128,13 @@ def finish_folder(
 ) -> tuple[Table | None, list[str]]:
     """Do the work of ``write_outputs``, and take the folder back from any study that has begun there meanwhile."""
     warnings = []
-    while True:
+    for _ in range(_MAX_TAKEOVERS):
         table, run_warnings = write_outputs(folder, grid, finished_runs, has_paper)
         if (present := _read_grid_if_possible(folder)) and _has_same_runs(present, grid):
-            return table, [*warnings, *run_warnings]
+            break
         prepare_folder(folder, grid, format_version, has_pending_runs=True)
         warnings = [f"another study has used {folder} meanwhile. The folder shows the one that ends last."]
+    return table, [*warnings, *run_warnings]
 
 
 def keep_former_keys(folder: Path, grid: Grid) -> Grid:

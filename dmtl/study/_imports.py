@@ -14,7 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 
-from dmtl.places import LOADED_SOURCES, is_installed, is_user_file
+from dmtl.places import LOADED_SOURCES, RUN_SOURCES, is_installed, is_user_file
 
 __all__ = ["find_outdated_file", "follow_imports", "list_imports"]
 
@@ -73,6 +73,8 @@ def find_outdated_file(sources: Mapping[str, bytes]) -> str:
     modules = {module: spec for module, spec in specs.items() if spec and spec.origin in sources}
     for spec in modules.values():
         file = str(spec.origin)
+        if spec.name.endswith(".py") or (file in RUN_SOURCES and not _is_imported(Path(file).stem, sources)):
+            continue  # The study uses what FILE.py has defined, even if the user has also imported that file.
         if file not in LOADED_SOURCES or LOADED_SOURCES[file][0] is not spec:  # The user has imported or reloaded it.
             source = Path(file).read_bytes()
             if _has_other_code(spec, source, modules):
@@ -80,7 +82,11 @@ def find_outdated_file(sources: Mapping[str, bytes]) -> str:
             LOADED_SOURCES[file] = spec, source
         if LOADED_SOURCES[file][1] != sources[file]:
             return file
-    return ""
+    return next((file for file, source in RUN_SOURCES.items() if sources.get(file, source) != source), "")
+
+
+def _is_imported(name: str, sources: Mapping[str, bytes]) -> bool:
+    return any(name in parts for source in sources.values() for _, parts in list_imports(source))
 
 
 def _has_other_code(spec: ModuleSpec, source: bytes, modules: Iterable[ModuleType]) -> bool:

@@ -23,14 +23,14 @@ RULES = "src/project/rules.py"
 
 def restart_interpreter():
     dmtl.places._load_file.cache_clear()
-    for name in ("mine.py", "project", "project.rules"):
+    for name in ("mine.py", "mine", "project", "project.rules"):
         sys.modules.pop(name, None)
 
 
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", [str(tmp_path / "src"), *sys.path])
+    monkeypatch.setattr(sys, "path", [str(tmp_path / "src"), str(tmp_path), *sys.path])
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     yield Project(tmp_path)
     restart_interpreter()
@@ -53,7 +53,7 @@ def simulate():
     )
 
 
-@pytest.mark.parametrize("load", [simulate, lambda: run_study("kept")])
+@pytest.mark.parametrize("load", [simulate, lambda: run_study("kept"), lambda: importlib.import_module("mine")])
 def test_an_interpreter_runs_the_edited_file(project, load):
     load()
     project.edit("mine.py", 1)
