@@ -19,6 +19,8 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
+import msgspec
+
 from dmtl._inputs.files import open_regular
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.formats._reading import skip_if_absent
@@ -63,13 +65,15 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
     from dmtl.core._component import has_declared_value
     from dmtl.experiment._planner.evaluations import shorten_interval
-    from dmtl.experiment.config import get_true_format, hash_config, is_stated, parse_config, select_result_settings
+    from dmtl.experiment.config import get_true_format, is_stated, parse_config, select_result_settings
     from dmtl.experiment.specs import GivenClass
     from dmtl.legacy._defence_rules import choose_defence_rules
     from dmtl.study._files import hash_files
 
     config = parse_config(raw_config)
-    text = hash_config(config)
+    settings = select_result_settings(config)
+    # This is hash_config(config), which would spend a third of a key's time on selecting the settings again.
+    text = hashlib.sha256(msgspec.json.encode(settings, order="deterministic")).hexdigest()
     if (
         is_stated(config, "held_out")
         and not config.held_out
@@ -94,7 +98,6 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
         text += " unstated"  # PDMM() and PDMM(rho=1.0) have equal settings, but only the first adapts rho.
     if shorten_interval(config):  # Up to release 0.16.0, such a run was stored without a verdict on convergence.
         text += " judged"
-    settings = select_result_settings(config)
     if isinstance(config.screen[-1], GivenClass):  # Its runs are never reused, and its package may be huge.
         del settings["screen"]
     if any(isinstance(group.attack, GivenClass) for group in config.byzantine):

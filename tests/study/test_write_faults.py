@@ -13,7 +13,7 @@ SCREENS = "--byzantine 1 --attack sign-flip --over screen=average,median"
 
 @pytest.mark.parametrize("is_lasting", [False, True])
 @pytest.mark.parametrize(
-    "stride", [9, pytest.param(1, marks=[pytest.mark.release, pytest.mark.study_figure])], ids=["sample", "all"]
+    "stride", [9, pytest.param(1, marks=[pytest.mark.slow, pytest.mark.study_figure])], ids=["sample", "all"]
 )
 def test_a_study_outlives_any_failing_write(stride, is_lasting, tmp_path):
     folder = tmp_path / "study"
