@@ -6,6 +6,7 @@ import csv
 import json
 import re
 import shlex
+import sys
 import tomllib
 from io import StringIO
 from pathlib import Path
@@ -237,6 +238,7 @@ def test_a_run_is_another_when_a_file_that_it_reads_has_changed(settings, file, 
         Path(name).write_text(text)
 
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr("sys.path", [*sys.path])  # Running own.py extends it.
     for name in ("sites/a/0.csv", "graph.txt", "parcel/__init__.py", "parcel/inner.py"):
         write(name, "1")
     write("own.py", "import beside")

@@ -20,7 +20,7 @@ ACCIDENTS = {
     "passing error": ("raise RuntimeError('the device is full')", {0}),
 }
 """The statement of each accident, and the exit codes that it allows."""
-CALLS = st.integers(1, 2 * CALLS_PER_RUN)
+CALLS = st.integers(1, CALLS_PER_RUN + 2)
 JOBS = st.sampled_from([1, 1, 2])
 FILES = st.sampled_from(Project.FILES)
 NEW_RESULTS = {}
@@ -43,6 +43,10 @@ class History(RuleBasedStateMachine):
     def get_other_version(self, name):
         return int((self.project.folder / name).read_text() == (self.project.folder / f"{name}.0").read_text())
 
+    def plan_accident(self, calls, statement):
+        self.seeds += (self.project.folder / "kept/table.csv").exists()  # A finished study would not call the screen.
+        self.project.plan_accident(calls, statement)
+
     @rule(jobs=JOBS)
     def start(self, jobs):
         done = self.run("--jobs", jobs)
@@ -57,14 +61,14 @@ class History(RuleBasedStateMachine):
     @rule(accident=st.sampled_from([*ACCIDENTS]), calls=CALLS, jobs=JOBS)
     def start_with_accident(self, accident, calls, jobs):
         statement, codes = ACCIDENTS[accident]
-        self.project.plan_accident(calls, statement)
+        self.plan_accident(calls, statement)
         done = self.run("--jobs", jobs)
         assert done.returncode in codes, done.stderr
 
     @rule(name=FILES, calls=CALLS, jobs=JOBS, is_put_back=st.booleans())
     def replace_midway(self, name, calls, jobs, is_put_back):
         version = self.get_other_version(name)
-        self.project.plan_accident(calls, f"os.replace(shutil.copy('{name}.{version}', 'copy'), '{name}')")
+        self.plan_accident(calls, f"os.replace(shutil.copy('{name}.{version}', 'copy'), '{name}')")
         done = self.run("--jobs", jobs)
         assert done.returncode == 0 or (done.returncode == 2 and name in done.stderr), done.stderr
         if is_put_back:
@@ -76,7 +80,7 @@ class History(RuleBasedStateMachine):
 
     @rule()
     def add_seed(self):
-        self.seeds = min(self.seeds + 1, 4)
+        self.seeds += 1
 
     @rule(part=st.sampled_from(["1/2", "2/2", "2/3"]))
     def start_part(self, part):
