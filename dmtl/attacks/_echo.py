@@ -13,7 +13,10 @@ import numpy as np
 from dmtl.attacks._received import copy_honest_messages, list_honest_targets
 from dmtl.core.types import Block, Inbox, Mat, Vec, View
 
-__all__ = ["Victim", "iterate_victims", "overlay_vector"]
+__all__ = ["Victim", "iterate_victims", "measure_spread", "overlay_vector"]
+
+_BLOCK_ENTRIES = 2**16
+"""The number of differences that are computed at once, so that they stay in the processor's cache."""
 
 
 class Victim(NamedTuple):
@@ -23,21 +26,50 @@ class Victim(NamedTuple):
     """The target's row in the attacker's outbox."""
     message: Mat
     """(f, d) The target's message, which has f vectors."""
-    others: Block
-    """(h, f, d) The other honest messages. The last is the attacker's own honest one to this target, so h >= 1."""
+    blocks: tuple[Block, ...]
+    """The pieces of ``others``, which are copied only if an attack needs them."""
+    spread: Mat
+    """(f, 1) The median distance of the other honest messages from the target's, for each vector."""
 
     @property
-    def spread(self) -> Mat:
-        """The median distance (f, 1) of the other honest messages from the target's, for each vector."""
-        distances: Mat = np.median(np.linalg.norm(self.others - self.message, axis=2, keepdims=True), axis=0)
-        return distances
+    def others(self) -> Block:
+        """The other honest messages (h, f, d). The last is the attacker's own honest one to this target, so h >= 1."""
+        return np.concatenate(self.blocks)
+
+
+def measure_spread(others: Block, message: Mat) -> Mat:
+    """Return the median distance (f, 1) of the ``others`` (h, f, d) from a ``message`` (f, d), for each vector."""
+    spread: Mat = np.median(np.linalg.norm(others - message, axis=2, keepdims=True), axis=0)
+    return spread
+
+
+def _measure_pairs(messages: Block) -> Block:
+    """Return the distances (h, h, f, 1) between the ``messages`` (h, f, d), with the bits of ``np.linalg.norm``."""
+    count = len(messages)
+    squares = np.zeros((count, *messages.shape[:2], 1))
+    step = max(_BLOCK_ENTRIES // messages[0].size, 1)
+    buffer = np.empty_like(messages[:step])
+    for row, message in enumerate(messages):
+        for start in range(row + 1, count, step):
+            block = slice(start, start + step)
+            differences = np.subtract(messages[block], message, out=buffer[: count - start])
+            squares[row, block] = squares[block, row] = np.square(differences, out=differences).sum(2, keepdims=True)
+    return np.sqrt(squares)
 
 
 def iterate_victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
     """Yield the honest targets whose message was received, or nothing if messages are empty."""
     messages = copy_honest_messages(inbox, view)
-    for row, index in list_honest_targets(inbox, view) if outbox.size else ():
-        yield Victim(row, messages[index], np.concatenate([messages[:index], messages[index + 1 :], outbox[row][None]]))
+    targets = list_honest_targets(inbox, view) if outbox.size else []
+    distances = _measure_pairs(messages) if targets and type(messages) is np.ndarray else None
+    for row, index in targets:
+        message = messages[index]
+        blocks = messages[:index], messages[index + 1 :], outbox[row][None]
+        if distances is None:  # These are the messages of a batch of attackers.
+            yield Victim(row, message, blocks, measure_spread(np.concatenate(blocks), message))
+        else:
+            distances[index, index] = np.linalg.norm(outbox[row] - message, axis=1, keepdims=True)
+            yield Victim(row, message, blocks, np.median(distances[index], axis=0))
 
 
 def overlay_vector(vector: Vec, template: Vec) -> Vec:

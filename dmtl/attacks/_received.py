@@ -55,7 +55,7 @@ def mark_colluders(ranks: tuple[int, ...], view: View) -> Mask:
 
 def copy_honest_messages(inbox: Inbox, view: View) -> NDArray[np.float64]:
     """Return a copy (h, f, d) of the valid messages from honest sources, in double precision."""
-    return inbox.messages[mark_honest_sources(inbox, view)].astype(np.float64)
+    return inbox.messages[mark_honest_sources(inbox, view)].astype(np.float64, copy=False)
 
 
 def summarise_honest(summarise: Callable[[Block], Any], own_message: Mat, inbox: Inbox, is_honest: Mask) -> Any:

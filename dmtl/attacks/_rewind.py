@@ -8,7 +8,7 @@ from typing import Any, Literal, get_args
 import numpy as np
 
 from dmtl.attacks._checks import check_choice, check_factor
-from dmtl.attacks._echo import Victim, iterate_victims
+from dmtl.attacks._echo import iterate_victims, measure_spread
 from dmtl.attacks._received import Rushing, copy_honest_messages, mark_colluders
 from dmtl.attacks.mirror import First
 from dmtl.core.types import Block, Inbox, Task, View
@@ -46,12 +46,11 @@ class Rewind(Rushing):
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
         received = copy_honest_messages(inbox, view)
-        # Whole victims would hold a copy of all messages for each target.
         victims = {victim.row: (victim.message, victim.spread) for victim in iterate_victims(outbox, inbox, view)}
         first = memory if len(memory.heard) else First(outbox, np.zeros(len(outbox), np.bool_))
         first = First(first.messages.copy(), first.heard.copy())
         for row in np.flatnonzero(~mark_colluders(view.targets, view)).tolist() if received.size else ():
-            message, spread = victims.get(row) or (outbox[row], Victim(row, outbox[row], received).spread)
+            message, spread = victims.get(row) or (outbox[row], measure_spread(received, outbox[row]))
             if row in victims and not first.heard[row]:
                 first.messages[row] = message
                 first.heard[row] = True
