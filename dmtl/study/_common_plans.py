@@ -1,4 +1,4 @@
-"""Reuse of one run's plan for other runs, so that a job which computes a part of a study need not plan them all."""
+"""Reuse of one cell's plan for other cells, so that a study, and above all a part of it, need not plan them all."""
 
 from __future__ import annotations
 
@@ -8,15 +8,19 @@ from typing import Any
 
 import msgspec
 
+from dmtl.core.types import Method
+from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.specs import find_builtin_method, make_from_spec
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
-__all__ = ["has_common_reference", "make_data_key", "plan_connected_draw"]
+__all__ = ["has_common_reference", "is_neural_plan_shared", "make_data_key", "make_neural_keys", "plan_connected_draw"]
 
 _MAX_DRAWS = 20
 _IRRELEVANT_SETTINGS = ("algorithm", "screen", "byzantine", "link", "compressor", "rounds", "tune")
+_ADAPTING_HOOKS = ("_decide_settings", "_screened_form", "for_links")
 
 
 def plan_connected_draw(raw_config: Mapping[str, Any]) -> Plan:
@@ -30,6 +34,30 @@ def plan_connected_draw(raw_config: Mapping[str, Any]) -> Plan:
 def make_data_key(raw_config: Mapping[str, Any]) -> str:
     """Return a text that is the same for runs which differ only in their method, their links and their attack."""
     return repr({name: value for name, value in raw_config.items() if name not in _IRRELEVANT_SETTINGS})
+
+
+def make_neural_keys(raw_config: Mapping[str, Any]) -> tuple[str, str, str]:
+    """Return three texts that identify a cell's attack, its defence, and the training that its baseline repeats.
+
+    The first omits the screen and the graph, and the second the kind of attack. The third is the second, and omits
+    attackers, screen and graph too if the planner can adapt neither the method nor the length of the run to them.
+    """
+    config = parse_config(raw_config)
+    # A poison can change the rounds on which the ranks agree.
+    groups = [group if group.poison and not config.rounds else (group.count, group.ranks) for group in config.byzantine]
+    defence = {**raw_config, "byzantine": groups}
+    method = make_from_spec("algorithm", config.algorithm)
+    has_hooks = any(getattr(type(method), hook) is not getattr(Method, hook) for hook in _ADAPTING_HOOKS)
+    is_adapted = has_hooks or find_builtin_method(method) == "auto" or config.stop or config.tune
+    omitted = ("byzantine", "screen", "topology") if config.rounds and config.ranks and not is_adapted else ()
+    training = {name: value for name, value in defence.items() if name not in omitted}
+    return repr({**raw_config, "screen": None, "topology": None}), repr(defence), repr(training)
+
+
+def is_neural_plan_shared(planned_config: Config) -> bool:
+    """Return whether a plan is of a neural network, and stands for the cells with the same ``make_neural_keys``."""
+    has_true_scales = planned_config.truthful_scales or not planned_config.byzantine
+    return (planned_config.task or {}).get("name") in NEURAL_LOSSES and has_true_scales and not planned_config.seed
 
 
 def has_common_reference(planned_config: Config) -> bool:

@@ -22,7 +22,13 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FOR
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
 from dmtl.study._cells import THREATS, Reader, read_cell
-from dmtl.study._common_plans import has_common_reference, make_data_key, plan_connected_draw
+from dmtl.study._common_plans import (
+    has_common_reference,
+    is_neural_plan_shared,
+    make_data_key,
+    make_neural_keys,
+    plan_connected_draw,
+)
 from dmtl.study._comparison import Outline, drop_common_settings, outline_config
 from dmtl.study._references import (
     Networks,
@@ -86,7 +92,8 @@ def plan_study(
 ) -> StudyPlan:
     """Return the runs of a study that began in the version ``format_version`` of the file format.
 
-    A study of attacks, defences or linear tasks gains baseline runs. With ``is_dry``, every seed is planned.
+    A study of attacks, defences or linear tasks gains baseline runs. With ``is_dry``, every seed is planned. Otherwise
+    a neural network is planned once for each attack and once for each defence, and not for every pair of them.
     With ``is_part``, the job computes only a part of the study, and plans only the combinations that are needed to
     define the baselines. Stored runs count as finished only if they were computed with the same ``key_suffix``.
     """
@@ -108,6 +115,7 @@ def plan_study(
     planned_config = None
     first_seed_config: Mapping[str, Any] = {}
     common_plans: dict[str, Config] = {}
+    neural_plans: dict[str, Config] = {}
     linear_references: dict[str, Mapping[str, Any]] = {}
     has_reference = _is_reference_needed(study)
     cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
@@ -143,9 +151,13 @@ def plan_study(
         key = compute_run_key(raw_config) + suffix
         first_seed_config = first_seed_config if labels["seed"] else raw_config
         data_key = make_data_key(first_seed_config)
-        if is_part and (data_key in common_plans or not (has_reference or has_linear_reference)):
+        attack_key, defence_key, training_key = neural_keys = make_neural_keys(first_seed_config)
+        common_plan = common_plans.get(data_key) or neural_plans.get(training_key)
+        if is_part and (common_plan or not (has_reference or has_linear_reference)):
             unplanned_runs[key] = first_seed_config
-            planned_config = common_plans.get(data_key)
+            planned_config = common_plan
+        elif not is_dry and attack_key in neural_plans and defence_key in neural_plans:
+            planned_config = neural_plans[defence_key]
         elif is_dry or not labels["seed"] or not planned_config:
             planned_config, reason = plans.get(key) or try_plan(raw_config, inferences)
             if is_dry and reason:
@@ -154,6 +166,8 @@ def plan_study(
             max_ranks = max(max_ranks, planned_config.ranks if planned_config else 1)
             if planned_config and (has_common_reference(planned_config) or not has_reference):
                 common_plans[data_key] = planned_config
+            if planned_config and is_neural_plan_shared(planned_config):
+                neural_plans |= dict.fromkeys(neural_keys, planned_config)
         name = f"{key}#{len(labels_by_run)}" if key in runs else key
         labels_by_run[name] = labels
         is_merged = key in requested_outlines and study.has_suite and labels["attack"] in FORGERIES
