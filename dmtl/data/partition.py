@@ -115,15 +115,12 @@ class IID(Partition):
     """
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
-        groups, _ = _list_groups(pool)
-        _check_group_count("iid", len(groups), ranks, f"Start at most {len(groups)} ranks.")
-        groups_by_rank: list[list[int]] = [[] for _ in range(ranks)]
+        _, group_of_row, sizes = np.unique(pool.group, return_inverse=True, return_counts=True)
+        _check_group_count("iid", len(sizes), ranks, f"Start at most {len(sizes)} ranks.")
+        order = make_rng(seed, Purpose.PARTITION).permutation(len(sizes))
         loads = [(0, rank) for rank in range(ranks)]
-        for g in make_rng(seed, Purpose.PARTITION).permutation(len(groups)):
-            load, rank = loads[0]
-            groups_by_rank[rank].append(int(g))
-            heapq.heapreplace(loads, (load + len(groups[g]), rank))
-        return _collect_rows(groups, [np.array(group_indices) for group_indices in groups_by_rank])
+        owners = [heapq.heapreplace(loads, (loads[0][0] + size, loads[0][1]))[1] for size in sizes[order].tolist()]
+        return _group_by_owner(np.array(owners)[order.argsort()][group_of_row], ranks)
 
 
 @dataclass(frozen=True, slots=True)

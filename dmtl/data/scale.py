@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core.types import Mat, Vec
-from dmtl.data.pool import Dataset
+from dmtl.data.pool import Dataset, Pool, take_features
 from dmtl.data.sparse import compute_moments, is_sparse, standardise_matrix
 
 __all__ = [
@@ -19,6 +20,7 @@ __all__ = [
     "bound_rounding_error",
     "compute_common_scale",
     "compute_deviation_ratios",
+    "compute_image_statistics",
     "compute_local_scale",
     "compute_pixel_scale",
     "compute_pooled_scale",
@@ -72,6 +74,23 @@ class Statistics(NamedTuple):
 def compute_statistics(x: Mat) -> Statistics:
     """Return mean and variance of each feature in the rows ``x`` (m, p)."""
     return Statistics(*compute_moments(x))
+
+
+def compute_image_statistics(pool: Pool, rows: NDArray[np.int64]) -> Statistics:
+    """Return the ``compute_statistics`` of images of several pixels, bit for bit, converting only a few at a time."""
+    blocks = np.array_split(rows, 1 + len(rows) * pool.x.shape[1] // _BLOCK_ENTRIES)
+
+    def average(transform: Callable[[Mat], Mat]) -> Vec:
+        total = np.zeros(pool.x.shape[1])
+        for block in filter(len, blocks):
+            terms = transform(take_features(pool, block))
+            terms[0] += total  # NumPy adds one row after the other, so this continues the sum.
+            total = terms.sum(axis=0)
+        return total / len(rows)
+
+    mean = average(lambda images: images)
+    variance = average(lambda images: np.square(np.subtract(images, mean, out=images), out=images))
+    return Statistics(mean, np.where(np.ptp(pool.x[rows], axis=0) > 0, variance, 0.0))
 
 
 def compute_common_scale(

@@ -1,19 +1,32 @@
-"""Caches for the values that a plan computes on first use."""
+"""Caches for the values that a plan computes on first use.
+
+A cached value must not refer to its owner. That cycle would keep the rows of a finished run until the garbage collector
+runs, which large arrays do not prompt.
+"""
 
 from __future__ import annotations
 
+import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from dmtl.core._batched.groups import MIN_BATCH_NODES
 from dmtl.experiment._batching import is_batching_enabled, log_fallback
 
-__all__ = ["BatchedCache", "cache_on_instance"]
+__all__ = ["BatchedCache", "bind_weakly", "cache_on_instance"]
 
 S = TypeVar("S")
 T = TypeVar("T")
+_OWNER: Any = object()
+"""The mark that is stored in place of a result which is its own owner."""
+
+
+def bind_weakly(method: Callable[..., T]) -> Callable[..., T]:
+    """Return a function that calls a bound method, and may be stored in its object without keeping that alive."""
+    reference: Any = weakref.WeakMethod(method)
+    return lambda *arguments: reference()(*arguments)
 
 
 def cache_on_instance(function: Callable[[S], T]) -> Callable[[S], T]:
@@ -24,11 +37,11 @@ def cache_on_instance(function: Callable[[S], T]) -> Callable[[S], T]:
     key = f"_result_of_{function.__name__}"
 
     @wraps(function)
-    def call_once(owner: S) -> T:
-        attributes: dict[str, T] = vars(owner)
+    def call_once(owner: S) -> Any:
+        attributes: dict[str, Any] = vars(owner)
         if key not in attributes:
-            attributes[key] = function(owner)
-        return attributes[key]
+            attributes[key] = _OWNER if (result := function(owner)) is owner else result
+        return owner if attributes[key] is _OWNER else attributes[key]
 
     return call_once
 

@@ -30,7 +30,7 @@ from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
-from dmtl.experiment._caches import cache_on_instance
+from dmtl.experiment._caches import bind_weakly, cache_on_instance
 from dmtl.experiment._defence.powerless import explain_powerless_attackers
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._planner.decisions import DecisionLog
@@ -471,6 +471,7 @@ class Plan:
         """The factory of the ranks' nodes. Its first use resolves the strengths and runs the method's ``setup``."""
         method = self.absolute_method
         dishonest_algorithms = self._set_up_method()
+        tasks, config = self._tasks, self.config
         return NodeFactory(
             self.config,
             self.info,
@@ -481,8 +482,8 @@ class Plan:
             self.conditions,
             self.changing,
             self.compressor,
-            cache(lambda rank: as_shared(self._tasks.get(rank), self.config)),
-            lambda: self._tasks.gather_lipschitz_constants(self.method),
+            cache(lambda rank: as_shared(tasks.get(rank), config)),
+            partial(tasks.gather_lipschitz_constants, self.method),
             dishonest_algorithms,
             self._cache.local_fits,
         )
@@ -518,14 +519,12 @@ class Plan:
     @cached_property
     def _get_variant(self) -> Callable[[Indices, bool], Plan]:
         """A cached function that returns the plan of a point of the tuning grid, as a trial or as the final run."""
+        return cache(bind_weakly(self._make_variant))
 
-        @cache
-        def make_variant(indices: Indices, is_final: bool) -> Plan:
-            config, method, task = self._grid.configure_variant(indices, is_final)
-            algorithm = bind_and_wrap(method, self.config, self.info)
-            return copy_plan(self, config=config, method=method, task=task, algorithm=algorithm)
-
-        return make_variant
+    def _make_variant(self, indices: Indices, is_final: bool) -> Plan:
+        config, method, task = self._grid.configure_variant(indices, is_final)
+        algorithm = bind_and_wrap(method, self.config, self.info)
+        return copy_plan(self, config=config, method=method, task=task, algorithm=algorithm)
 
     @property
     def _final_plan(self) -> Plan:

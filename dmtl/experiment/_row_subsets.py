@@ -158,6 +158,7 @@ def _make_folds(plan: Plan, design: Design, fold_count: int, private_rows: Mappi
                 rank: partial(rank_folds.take_test_rows, fold) for rank, rank_folds in zip(ranks, sums, strict=True)
             }
         return subsets
+    settings = plan.task  # The plan keeps the subsets, so their functions must not keep the plan.
     datasets = dict(zip(ranks, map(plan.dataset, ranks), strict=True))
     aligned_labels = {
         rank: _align_to_rows(plan, rank, rank_folds, len(datasets[rank].y))
@@ -167,7 +168,7 @@ def _make_folds(plan: Plan, design: Design, fold_count: int, private_rows: Mappi
     def build_fold_task(rank: int, fold: int) -> tuple[Dataset, Any]:
         is_test = aligned_labels[rank] == fold
         data = _take_rows(datasets[rank], ~(is_test | private_rows.get(rank, False)), is_test)
-        return data, plan.task.build(data)
+        return data, settings.build(data)
 
     def take_test_rows(rank: int, fold: int) -> TestRows:
         data, task = build_fold_task(rank, fold)

@@ -118,12 +118,13 @@ def make_fold_builder(data: Dataset, config: Config, rank: int) -> Callable[[Tas
     rng = make_rng(config.seed, Purpose.PARTITION, 0 if is_shared else rank, 1)
     keeps_classes = get_true_format(config) < FIRST_FORMAT_WITH_RARE_EVENTS
     fold_of_row = assign_folds(data, config.tune_folds or 1, rng, not is_shared, keeps_classes)
+    build_from_rows = cache(lambda settings, fold: settings.build(_hold_out_rows(data, fold_of_row == fold)))
 
     @cache
     def build_fold_task(settings: Any, fold: int) -> Any:
         if can_change_ridge(settings) and settings.l2:
-            return build_fold_task(replace(settings, l2=0.0), fold).ridged(settings)
-        return settings.build(_hold_out_rows(data, fold_of_row == fold))
+            return build_from_rows(replace(settings, l2=0.0), fold).ridged(settings)
+        return build_from_rows(settings, fold)
 
     return build_fold_task
 

@@ -9,6 +9,7 @@ several processes the methods ``agree_on_...`` and ``_gather_...`` are therefore
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterator, Sequence
 from dataclasses import fields, replace
 from typing import Any
@@ -108,7 +109,7 @@ class Datasets(ScaledRows, HashedRows):
         members: dict[str, Any] = {member.name: getattr(self, member.name) for member in fields(self)}
         members["config"] = msgspec.structs.replace(config, standardise="common", held_out=0.0, strict_scales=True)
         members["byzantine"] = {}
-        return _BaselineData(**members, run=self)
+        return _BaselineData(**members, run=weakref.proxy(self))
 
     def _queue_baseline_statistics(self) -> None:
         """Queue any statistics that only the baseline needs, to be sent with the next collective call."""

@@ -70,6 +70,14 @@ def form_batches(nodes: Iterable[Node]) -> list[NodeBatch]:
     return [NodeBatch(members) for members in group_similar_nodes(nodes)]
 
 
+def _log_new_fallback(logged_fallbacks: set[tuple[str, str]], node_count: int, work: str, error: Exception) -> None:
+    """Log that the members of a batch cannot do some work together, once for each reason."""
+    key = (work, repr(error))
+    if key not in logged_fallbacks:
+        logged_fallbacks.add(key)
+        log_fallback(f"{work} of {node_count} nodes", error)
+
+
 class BatchStates:
     """The states of a batch's members: as one batched state (``joined``), as a list (``separate``), or as both."""
 
@@ -102,16 +110,16 @@ class NodeBatch:
         self.nodes = nodes
         self.rounds = 0
         """The number of rounds that the members have run as a batch."""
-        self.failure: Exception | None = None
-        """The last exception that made the members step alone."""
+        self.failure: str | None = None
+        """The text of the last exception that made the members step alone. Its traceback would hold this batch."""
         self._has_one_degree = len({(len(node.view.sources), len(node.view.targets)) for node in nodes}) == 1
         self._divided_rounds = 0
         self._rounds_until_retry = 0.0
         self._next_pause = 0
-        self._logged_fallbacks: set[tuple[str, str]] = set()
+        self.log_fallback = partial(_log_new_fallback, set(), len(nodes))
 
     def __repr__(self) -> str:
-        return f"<NodeBatch of {len(self.nodes)} nodes, {self.rounds} rounds together, last failure {self.failure!r}>"
+        return f"<NodeBatch of {len(self.nodes)} nodes, {self.rounds} rounds together, last failure {self.failure}>"
 
     @cached_property
     def node(self) -> BatchedNode:
@@ -124,13 +132,6 @@ class NodeBatch:
     def needs_one_degree(self) -> bool:
         """Whether the members differ in degree, and were split so often that a batch for each degree is faster."""
         return not self._has_one_degree and 2 * self._divided_rounds > 2 + self.rounds
-
-    def log_fallback(self, work: str, error: Exception) -> None:
-        """Log that the members cannot do some work together, once for each reason."""
-        key = (work, repr(error))
-        if key not in self._logged_fallbacks:
-            self._logged_fallbacks.add(key)
-            log_fallback(f"{work} of {len(self.nodes)} nodes", error)
 
     def batch_initial_states(self, states: list[NodeState]) -> BatchStates:
         """Return the members' states before round 0, joined into one batched state if that is possible."""
@@ -176,7 +177,7 @@ class NodeBatch:
     def _fall_back(self, error: Exception) -> None:
         """Let the members step alone, for longer after each consecutive failure."""
         self.log_fallback("a round", error)
-        self.failure = error
+        self.failure = repr(error)
         self._divided_rounds += 1
         self._rounds_until_retry = max(self._rounds_until_retry, self._next_pause)
         self._next_pause = 2 * self._next_pause + 1
@@ -228,7 +229,10 @@ class NodeBatch:
 
 
 def _raise_error(error: Exception) -> NoReturn:
-    raise error
+    try:
+        raise error
+    finally:
+        del error  # Its traceback refers to this frame, and the cycle would keep the nodes alive.
 
 
 def _merge_methods(members: Sequence[Node]) -> Algorithm[Any]:

@@ -28,6 +28,7 @@ next round and leave too, and the verdict is unknown.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -41,6 +42,7 @@ from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.data.collective import Collective
+from dmtl.experiment._caches import bind_weakly
 from dmtl.experiment._defence.twin_plan import is_twin_silent, plan_twin
 from dmtl.formats._run_files import ChosenFiles
 from dmtl.results._defence_table import Influence
@@ -92,7 +94,7 @@ class Twin:
 
         ``files`` are those from which this process resumes.
         """
-        self._run = run
+        self._run: Run = weakref.proxy(run)
         self._backend = backend
         self._plan = backend.plan
         self._is_silent = is_twin_silent(self._plan)
@@ -176,10 +178,11 @@ class Twin:
         """Open the twin's exchange, after the exchange of the run has been opened. The call is collective."""
         if self._is_running:
             self._backend.connect_twin(self._group)
-            self._backend.watch = self._follow_run if self._runs_in_step else None
-            self._backend.before_round = self._begin_round if self._runs_in_step else None
+            twin = weakref.proxy(self)
+            self._backend.watch = bind_weakly(self._follow_run) if self._runs_in_step else None
+            self._backend.before_round = bind_weakly(self._begin_round) if self._runs_in_step else None
             if self._runs_ahead:
-                self._backend.watch = lambda attacked_states: self._run_ahead(get_round(attacked_states))
+                self._backend.watch = lambda attacked_states: twin._run_ahead(get_round(attacked_states))
 
     def catch_up(self) -> None:
         """Take the rounds that a twin which runs ahead lacks when the run resumes, unless a signal comes first."""

@@ -32,6 +32,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError, Dmt
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
+from dmtl.experiment._caches import bind_weakly
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site
 from dmtl.results.folder import locate_run_folder
@@ -162,7 +163,7 @@ class Backend(ABC):
         """
         self.plan = plan
         self.stop = self._make_stop(plan.config.rounds)
-        self.signals = StopSignals(self.stop, self.find_earliest_stop, self.on_signal)
+        self.signals = StopSignals(self.stop, bind_weakly(self.find_earliest_stop), bind_weakly(self.on_signal))
 
     def _make_stop(self, rounds: int) -> Stop:
         return Stop(rounds)

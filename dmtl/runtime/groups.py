@@ -166,11 +166,15 @@ class Group:
             0,
         )
         """The view that the transport needs. Its neighbours are processes, and it has no weights."""
-        self.algorithm = self
         self._local_round: LocalRound | None = None
         self._joint_nodes = JointNodes(nodes, places.process) if nodes[0].algorithm._joint_rounds() else None
         if self._joint_nodes:
             self.message_shape = self._joint_nodes.message_shape
+
+    @property
+    def algorithm(self) -> Group:
+        """The group itself, which the loop asks whether it is ``done``."""
+        return self
 
     @property
     def message_format(self) -> tuple[tuple[int, int], np.dtype[Any]]:

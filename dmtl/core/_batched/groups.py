@@ -117,9 +117,11 @@ def call_in_groups(
     if failure is None:
         return pieces
     single_nodes = np.sort(np.concatenate(singles + pending_groups))
-    if 2 * len(single_nodes) > nodes >= MIN_BATCH_NODES:
-        report(failure)
-    del failure  # Its traceback refers to this frame, and the cycle would keep the arrays of a round alive.
+    try:
+        if 2 * len(single_nodes) > nodes >= MIN_BATCH_NODES:
+            report(failure)
+    finally:
+        del failure  # Its traceback refers to this frame, and the cycle would keep the arrays of a round alive.
     return pieces + call_singly(function, arguments, single_nodes) if len(single_nodes) else pieces
 
 

@@ -40,6 +40,7 @@ from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, get_tasks
+from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._defence.bounds import (
     count_byzantine_neighbours,
     has_local_start,
@@ -301,6 +302,8 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
 
 def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
     """Return for each rank whether its loss has a bounded gradient, and whether its rows determine its model."""
+    if (plan.config.task or {}).get("name") in NEURAL_LOSSES:  # Neither holds, and building the tasks is slow.
+        return [(False, False)] * plan.topology.size
     tasks = get_tasks(plan)
 
     def assess_rank(rank: int) -> list[Vec]:

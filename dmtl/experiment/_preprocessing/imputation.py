@@ -22,7 +22,7 @@ from dmtl.data.split import (
     fill_missing_features,
     is_training,
 )
-from dmtl.experiment._caches import cache_on_instance
+from dmtl.experiment._caches import bind_weakly, cache_on_instance
 from dmtl.experiment._data_warnings import get_column_name
 from dmtl.experiment._preprocessing.disclosure import DisclosedRows
 
@@ -73,15 +73,14 @@ class ImputedRows(DisclosedRows):
     @cached_property
     def _describe_observed(self) -> Callable[[int], KnownValues]:
         """A cached function from a rank to the statistics of the non-missing values in its training rows."""
+        return cache(bind_weakly(self._measure_observed))
 
-        def describe_rank(rank: int) -> KnownValues:
-            if not self.is_complete:
-                return describe_observed_values(self.get_unscaled_data(rank).x)
-            mean, variance = self._get_unscaled_statistics(rank)
-            count = np.full(len(mean), np.count_nonzero(is_training(self.parts(rank))), np.float64)
-            return KnownValues(mean, variance * count / count, count)
-
-        return cache(describe_rank)
+    def _measure_observed(self, rank: int) -> KnownValues:
+        if not self.is_complete:
+            return describe_observed_values(self.get_unscaled_data(rank).x)
+        mean, variance = self._get_unscaled_statistics(rank)
+        count = np.full(len(mean), np.count_nonzero(is_training(self.parts(rank))), np.float64)
+        return KnownValues(mean, variance * count / count, count)
 
     @property
     def _has_population(self) -> bool:

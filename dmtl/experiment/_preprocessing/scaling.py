@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from functools import cached_property
 from math import hypot
@@ -68,13 +69,19 @@ class ScaledRows(ImputedRows):
         return self._standardise_data(self._prepare_raw_data(rank), rank)
 
     def _standardise_data(self, data: Dataset, rank: int) -> Dataset:
-        """Return a rank's data with scaled targets and features, on the earlier run's, the common or its own scale."""
+        """Return a rank's raw data, which may be overwritten, on the earlier run's, the common or its own scale."""
         data = rescale_targets(data, *self.get_target_units(rank, data.y))
         if self.config.start_from:  # The earlier models are valid only on the earlier scale.
             return standardise(data, self._find_earlier_scale(rank))
         if self.config.standardise == "none":
             return data
-        return standardise(data, self._agree_on_scale() or self._measure_own_scale(data.x, rank))
+        scale = self._agree_on_scale() or self._measure_own_scale(data.x, rank)
+        if not self.pool.image_shape or self.shift or data.truth is not None:
+            return standardise(data, scale)
+        for images in (data.x, data.held_x, data.test_x):  # They are new, and a copy would double the time.
+            images -= scale.mean
+            images /= scale.deviation
+        return data
 
     def _measure_own_scale(self, x: Mat, rank: int) -> Scale:
         """Return the scale of a rank's own training features ``x``. The pixels of images share one deviation."""
@@ -174,7 +181,8 @@ class ScaledRows(ImputedRows):
             if is_unchanged
             else self._make_measure(self._prepare_raw_data, lambda data: data.x)
         )
-        return lambda rank: self._measure_without_gaps(rank) if self._has_gaps_to_ignore(rank) else measure_rank(rank)
+        data = weakref.proxy(self)
+        return lambda rank: data._measure_without_gaps(rank) if data._has_gaps_to_ignore(rank) else measure_rank(rank)
 
     @cache_on_instance
     def _agree_on_target_scale(self) -> Scale | None:
@@ -188,7 +196,6 @@ class ScaledRows(ImputedRows):
         gather = self._send_target_statistics()
         return [Statistics(*moments) for moments in gather()]
 
-    @cache_on_instance
     def _send_target_statistics(self) -> Gather:
         """Queue the statistics of the targets for the next collective call, and return a function that gathers them."""
         measure_rank = self._make_measure(self.get_unscaled_data, lambda data: data.y[:, None].astype(np.float64))

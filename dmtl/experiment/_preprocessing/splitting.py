@@ -18,6 +18,7 @@ from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import (
     Statistics,
+    compute_image_statistics,
     compute_statistics,
 )
 from dmtl.data.sparse import get_stored_entries, is_sparse
@@ -29,8 +30,9 @@ from dmtl.data.split import (
     divide_rows_batched,
     draw_parts,
     draw_parts_of_ranks,
+    is_training,
 )
-from dmtl.experiment._caches import BatchedCache
+from dmtl.experiment._caches import BatchedCache, bind_weakly
 from dmtl.experiment.config import Config, get_true_format
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.network import Byzantine
@@ -99,19 +101,20 @@ class SplitRows:
 
         It is cached, because both the scale and the task need it.
         """
+        pool, rows = self.pool, self.rows
         settings = self.config.test, self.config.held_out, self.config.seed
         if not (self.config.test or self.config.held_out or self.has_halves):
-            return lambda rank: np.full(len(self.rows[rank]), FIRST_HALF, np.int64)
+            return lambda rank: np.full(len(rows[rank]), FIRST_HALF, np.int64)
         must_keep_classes = get_true_format(self.config) >= FIRST_FORMAT_WITH_KEPT_CLASSES
         if self.config.shared_rows == "together":
-            return draw_shared_parts(self.pool, self.rows, *settings, must_keep_classes).__getitem__
+            return draw_shared_parts(pool, rows, *settings, must_keep_classes).__getitem__
 
         def split_many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
-            rows = [self.rows[rank] for rank in ranks]
-            return zip(ranks, draw_parts_of_ranks(self.pool, rows, *settings, ranks, must_keep_classes), strict=True)
+            block = [rows[rank] for rank in ranks]
+            return zip(ranks, draw_parts_of_ranks(pool, block, *settings, ranks, must_keep_classes), strict=True)
 
         def split_one(rank: int) -> NDArray[np.int64]:
-            return draw_parts(self.pool, self.rows[rank], *settings, rank, must_keep_classes)
+            return draw_parts(pool, rows[rank], *settings, rank, must_keep_classes)
 
         return cache(BatchedCache(split_one, split_many, *self._ranks_and_block_size))
 
@@ -154,6 +157,9 @@ class SplitRows:
     @cached_property
     def _get_unscaled_statistics(self) -> Callable[[int], Statistics]:
         """A cached function from a rank to the statistics of its features as they were read."""
+        pool, rows, parts = self.pool, self.rows, self.parts
+        if pool.image_shape and pool.x.dtype == np.uint8 and pool.x.shape[1] > 1 and not self.local_rows_only:
+            return cache(lambda rank: compute_image_statistics(pool, rows[rank][is_training(parts(rank))]))
         return cache(self._make_measure(self.get_unscaled_data, lambda data: data.x))
 
     def _make_measure(
@@ -161,11 +167,13 @@ class SplitRows:
     ) -> BatchedCache[Statistics]:
         """Return a function that computes the column statistics of a rank, in batches of ranks where possible.
 
-        ``get_data`` returns the data set of a rank, and ``select_columns`` takes the matrix to be measured from it.
+        The method ``get_data`` returns a rank's data set, and ``select_columns`` takes the matrix to measure from it.
         """
+        get_data = bind_weakly(get_data)
+        make_batches = bind_weakly(self._make_raw_batches)
 
         def compute_many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
-            for ranks, batch in self._make_raw_batches(block, _MIN_STATISTICS_BATCH):
+            for ranks, batch in make_batches(block, _MIN_STATISTICS_BATCH):
                 yield from zip(ranks, from_batch(compute_statistics(select_columns(batch)), len(ranks)), strict=True)
 
         return BatchedCache(

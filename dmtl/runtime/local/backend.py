@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cached_property
@@ -45,7 +46,7 @@ class Local(Backend):
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Begin the run, and notify the user if several ranks share this process."""
-        super().connect(run, states, stack)
+        super().connect(weakref.proxy(run), states, stack)  # The runner owns this backend.
         if len(states) > 1 and not self.plan.byzantine:  # An attacked run has more important things to say.
             run.notify(f"{len(states)} ranks in this one process; mpirun gives each its own")
 

@@ -158,6 +158,6 @@ def examine_own_rows(task: Likelihood, local: LocalFit, neighbours: int) -> OwnR
         return None
     cache = [] if local.examined is None else local.examined
     if not cache:
-        cache.append(OwnRows(task, local))
+        cache.append(OwnRows(task, local._replace(examined=None)))
     own_rows: OwnRows = cache[0]
     return own_rows if own_rows.error > 0 else None

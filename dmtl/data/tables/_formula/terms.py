@@ -7,6 +7,7 @@ categorical columns.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import product
 from typing import NamedTuple
 
@@ -128,16 +129,8 @@ class Cells(NamedTuple):
         """
         tree = parse_expression(text)[0] if tree is None else tree
         columns = {node: self.read_numbers(node) for node in walk_expression(tree) if isinstance(node, Column)}
-
-        def evaluate_node(node: Node) -> Mat:
-            if isinstance(node, Call):
-                return np.asarray(node.function(*map(evaluate_node, node.arguments)), np.float64)
-            if isinstance(node, Learner):
-                return node.basis.apply(evaluate_node(node.argument)[:, 0], np.array(parameters[node.text]))
-            return columns[node][:, None] if isinstance(node, Column) else np.full((self.count, 1), node)
-
         with np.errstate(all="ignore"):
-            values = evaluate_node(tree)
+            values = self._evaluate_node(tree, columns, parameters)
         has_gap: Mask = np.isnan([np.zeros(self.count), *columns.values()]).sum(axis=0) > 0
         is_invalid = ~(np.isfinite(values).all(axis=1) | has_gap)
         if is_invalid.any():
@@ -146,3 +139,13 @@ class Cells(NamedTuple):
                 f"Correct or remove the row, or change the formula, as in log(x + 1) for a column with zeros."
             )
         return np.where(has_gap[:, None], np.nan, values)
+
+    def _evaluate_node(
+        self, node: Node, columns: Mapping[Column, Vec], parameters: Mapping[str, Sequence[float]]
+    ) -> Mat:
+        evaluate = partial(self._evaluate_node, columns=columns, parameters=parameters)
+        if isinstance(node, Call):
+            return np.asarray(node.function(*map(evaluate, node.arguments)), np.float64)
+        if isinstance(node, Learner):
+            return node.basis.apply(evaluate(node.argument)[:, 0], np.array(parameters[node.text]))
+        return columns[node][:, None] if isinstance(node, Column) else np.full((self.count, 1), node)
