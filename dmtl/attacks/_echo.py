@@ -5,7 +5,8 @@ A target is a rank to which the attacker sends. The outbox (k_out, f, d) holds t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import NamedTuple
 
 import numpy as np
@@ -17,6 +18,8 @@ __all__ = ["Victim", "iterate_victims", "measure_spread", "overlay_vector"]
 
 _BLOCK_ENTRIES = 2**16
 """The number of differences that are computed at once, so that they stay in the processor's cache."""
+_last_pairs: list[Block] = [np.zeros(0), np.zeros(0)]
+"""A copy of the argument of the last ``_measure_pairs`` and its squared distances, since colluders hear the same."""
 
 
 class Victim(NamedTuple):
@@ -26,15 +29,26 @@ class Victim(NamedTuple):
     """The target's row in the attacker's outbox."""
     message: Mat
     """(f, d) The target's message, which has f vectors."""
-    blocks: tuple[Block, ...]
-    """The pieces of ``others``, which are copied only if an attack needs them."""
-    spread: Mat
-    """(f, 1) The median distance of the other honest messages from the target's, for each vector."""
+    blocks: tuple[Block, Block, Block]
+    """The honest messages before the target's, those after it, and the attacker's own one to this target."""
+    get_distances: Callable[[], Block]
+    """A function that returns the ``_measure_pairs`` of the received honest messages."""
 
     @property
     def others(self) -> Block:
         """The other honest messages (h, f, d). The last is the attacker's own honest one to this target, so h >= 1."""
         return np.concatenate(self.blocks)
+
+    @property
+    def spread(self) -> Mat:
+        """The median distance (f, 1) of the other honest messages from the target's, for each vector."""
+        if type(self.message) is not np.ndarray:  # This is a batch of attackers.
+            return measure_spread(self.others, self.message)
+        index = len(self.blocks[0])
+        distances = self.get_distances()[index]
+        distances[index] = np.linalg.norm(self.blocks[2][0] - self.message, axis=1, keepdims=True)
+        spread: Mat = np.median(distances, axis=0)
+        return spread
 
 
 def measure_spread(others: Block, message: Mat) -> Mat:
@@ -45,6 +59,9 @@ def measure_spread(others: Block, message: Mat) -> Mat:
 
 def _measure_pairs(messages: Block) -> Block:
     """Return the distances (h, h, f, 1) between the ``messages`` (h, f, d), with the bits of ``np.linalg.norm``."""
+    last_messages, squares = _last_pairs
+    if np.array_equal(messages, last_messages):
+        return np.sqrt(squares)
     count = len(messages)
     squares = np.zeros((count, *messages.shape[:2], 1))
     step = max(_BLOCK_ENTRIES // messages[0].size, 1)
@@ -54,22 +71,16 @@ def _measure_pairs(messages: Block) -> Block:
             block = slice(start, start + step)
             differences = np.subtract(messages[block], message, out=buffer[: count - start])
             squares[row, block] = squares[block, row] = np.square(differences, out=differences).sum(2, keepdims=True)
+    _last_pairs[:] = messages.copy(), squares
     return np.sqrt(squares)
 
 
 def iterate_victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
     """Yield the honest targets whose message was received, or nothing if messages are empty."""
     messages = copy_honest_messages(inbox, view)
-    targets = list_honest_targets(inbox, view) if outbox.size else []
-    distances = _measure_pairs(messages) if targets and type(messages) is np.ndarray else None
-    for row, index in targets:
-        message = messages[index]
-        blocks = messages[:index], messages[index + 1 :], outbox[row][None]
-        if distances is None:  # These are the messages of a batch of attackers.
-            yield Victim(row, message, blocks, measure_spread(np.concatenate(blocks), message))
-        else:
-            distances[index, index] = np.linalg.norm(outbox[row] - message, axis=1, keepdims=True)
-            yield Victim(row, message, blocks, np.median(distances[index], axis=0))
+    get_distances = cache(partial(_measure_pairs, messages))
+    for row, index in list_honest_targets(inbox, view) if outbox.size else ():
+        yield Victim(row, messages[index], (messages[:index], messages[index + 1 :], outbox[row][None]), get_distances)
 
 
 def overlay_vector(vector: Vec, template: Vec) -> Vec:

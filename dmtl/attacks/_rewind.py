@@ -45,11 +45,13 @@ class Rewind(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        received = copy_honest_messages(inbox, view)
         victims = {victim.row: (victim.message, victim.spread) for victim in iterate_victims(outbox, inbox, view)}
-        first = memory if len(memory.heard) else First(outbox, np.zeros(len(outbox), np.bool_))
-        first = First(first.messages.copy(), first.heard.copy())
-        for row in np.flatnonzero(~mark_colluders(view.targets, view)).tolist() if received.size else ():
+        rows = np.flatnonzero(~mark_colluders(view.targets, view)).tolist()
+        received = copy_honest_messages(inbox, view) if len(victims) < len(rows) else outbox[:0]
+        first = memory if len(memory.heard) else First(outbox.copy(), np.zeros(len(outbox), np.bool_))
+        if not all(first.heard[row] for row in victims):
+            first = First(first.messages.copy(), first.heard.copy())
+        for row in rows if victims or received.size else ():
             message, spread = victims.get(row) or (outbox[row], measure_spread(received, outbox[row]))
             if row in victims and not first.heard[row]:
                 first.messages[row] = message

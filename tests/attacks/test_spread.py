@@ -31,10 +31,20 @@ def test_the_spread_has_the_bits_of_the_median_of_the_norms(ranks, shape, dtype)
         assert np.array_equal(victim.others, others)
 
 
-def test_each_pair_of_messages_is_measured_once(monkeypatch):
+def test_each_pair_of_messages_is_measured_once_for_all_targets_and_colluders(monkeypatch):
     counts = []
     square = np.square
     monkeypatch.setattr(np, "square", lambda block, out: counts.append(len(block)) or square(block, out=out))
     monkeypatch.delattr(_echo, "measure_spread")
-    assert len(list(_echo.iterate_victims(*make_round(12, (1, 20000), np.float64)))) == 10
+    monkeypatch.setattr(_echo, "_last_pairs", [np.zeros(0)] * 2)
+    outbox, inbox, view = make_round(12, (1, 20000), np.float64)
+    for own_messages in (outbox, -outbox):
+        assert len([victim.spread for victim in _echo.iterate_victims(own_messages, inbox, view)]) == 10
     assert sum(counts) == 10 * 9 // 2
+
+
+def test_other_messages_of_the_same_shape_are_measured_anew():
+    outbox, inbox, view = make_round(5, (1, 3), np.float64)
+    spread = next(_echo.iterate_victims(outbox, inbox, view)).spread
+    doubled_inbox = make_inbox(2 * np.concatenate([outbox[:1], inbox.messages]), inbox.age)
+    assert next(_echo.iterate_victims(2 * outbox, doubled_inbox, view)).spread == 2 * spread
