@@ -119,5 +119,9 @@ benchmarks: setup build/disropt
 build/disropt: | setup
 	$(BIN)/python -m pip install --quiet --no-deps --target $@ disropt==0.1.9 autograd cvxopt dill
 
+## The same holds for ByzFL, which also needs PyTorch.
+build/byzfl: | setup
+	$(BIN)/python -m pip install --quiet --no-deps --target $@ byzfl==0.0.11 seaborn
+
 clean:
 	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache
