@@ -97,7 +97,7 @@ class Runner:
         self.states: States = states or ()
         self.warnings: list[str] = []
         self._history = History() if history else None
-        self._shows_progress: Callable[[], bool] = lambda: progress and self.backend.first
+        self._shows_progress: Callable[[], bool] = lambda: progress and backend.first
         config = plan.config
         bar = ProgressBar(config.rounds, self._shows_progress, bool(config.stop), bool(config.personalise))
         self._observers = [*observers, self._history, bar] if self._history else [*observers, bar]
