@@ -18,7 +18,7 @@ __all__ = ["leaderboard", "reproduce", "study"]
 )
 @click.option("--seeds", type=int, help="Seeds of each combination. Default: 5.")
 @click.option(
-    "--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: as cores and memory allow."
+    "--jobs", type=click.IntRange(min=0), default=0, help="Parallel runs. Default: as cores and memory allow."
 )
 @click.option("--part", default="", metavar="K/N", help="Compute the K-th of N shares, in a job array.")
 @click.option("--mpi", is_flag=True, help="Compute each run on MPI ranks of this machine.")
@@ -56,7 +56,7 @@ def study(**options: Any) -> int:
 @click.option("--seeds", type=click.IntRange(min=1), help="Seeds of each run. Default: 5; with --quick 1.")
 @click.option("--out", default="", metavar="DIR", help="Folder for the runs. Default: runs/NAME.")
 @click.option(
-    "--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: as cores and memory allow."
+    "--jobs", type=click.IntRange(min=0), default=0, help="Parallel runs. Default: as cores and memory allow."
 )
 @click.option("--markdown", is_flag=True, help="Print Markdown tables.")
 def reproduce(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, markdown: bool) -> None:
