@@ -214,7 +214,8 @@ def compute_study(
                 check_for_killed_runs(grid, {key: results[key] for key in pending_runs.keys() & results.keys()})
             return
     table, warnings = finish_folder(path, grid, format_version, results)
-    if pending_runs:
+    # A launcher would answer an error by ending another process, which may still be trying a failed run again.
+    if pending_runs and (launch.size == 1 or all(run.is_final or key in assigned_keys for key, run in results.items())):
         check_for_killed_runs(grid, results)
     if quiet:
         return

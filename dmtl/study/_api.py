@@ -28,6 +28,7 @@ from dmtl.study._computing import check_for_killed_runs, compute_missing_runs, d
 from dmtl.study._figures import choose_width, make_figure
 from dmtl.study._files import get_first_files, keep_first_files
 from dmtl.study._folder import finish_folder, keep_former_keys, prepare_folder
+from dmtl.study._imports import find_other_constant
 from dmtl.study._outputs import describe_failures, make_table
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
 from dmtl.study._results import Grid, read_format
@@ -261,6 +262,10 @@ def run_study(
         study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
         log_inferences(dict.fromkeys(study_plan.inferences))
         grid = keep_former_keys(folder, study_plan.grid)
+        if jobs == 1 and not has_own_objects and (clause := find_other_constant(get_first_files().code)):
+            suffix = f"-{uuid4().hex}"
+            grid = grid.rename_runs({key: key + suffix for key in grid.settings})
+            issue_warnings([f"{clause}, so no later start reuses these runs. After an edit, restart the interpreter."])
         finished_runs = {key: run for key, run in read_finished_runs(folder, grid.settings).items() if run.is_final}
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
         log_inferences(prepare_folder(folder, grid, format_version, bool(missing_runs)))

@@ -17,8 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import lru_cache
 from importlib.machinery import PathFinder
-from os import fstat
-from os.path import abspath, expanduser, isdir, isfile, realpath, samestat
+from os.path import abspath, expanduser, isdir, isfile, realpath
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +31,8 @@ __all__ = ["IMPORTS_SUFFIX", "FirstFiles", "get_first_files", "hash_files", "kee
 
 IMPORTS_SUFFIX = re.compile(r"\+[0-9a-f]{16}")
 """The part of a key that stands for code which is imported from other folders. Releases up to 0.20.0 had none."""
+_NO_DATA = re.compile(r"\.(log|out|err|[eo]\d+|pyc?|ipynb|sh|md|tex|pdf|jsonl)$")
+"""The suffixes of logs, code and texts, which dmtl does not read as data."""
 _PLACEHOLDER = re.compile(r"\{(?:task|rank|host)\}")
 _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
 """The pattern that finds FILE.py or package.module in a spec, also where one component is a setting of another."""
@@ -49,12 +50,11 @@ class FirstFiles:
     """The result of ``_hash_code`` for each set of modules."""
 
     def watch(self, path: str) -> dict[str, bytes]:
-        """Return the digests of the files of a path. Raise ConfigError if they are not the first ones."""
+        """Return the first digests of the files of a path. Raise ConfigError if one that runs read has changed."""
         digests = _hash_each_file(path)
-        for file, _ in sorted(digests.items() ^ self.data.setdefault(path, digests).items()):
-            if not _is_log(file):
-                raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
-        return digests
+        for file in _list_changed_data(path, self.data.setdefault(path, digests), digests):
+            raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
+        return self.data[path]
 
     def watch_code(self) -> None:
         """Demand that the code also stays unchanged on the disk, since each run loads it anew."""
@@ -64,19 +64,20 @@ class FirstFiles:
         """Compute a run, or raise ConfigError if it may have read other files than its key names."""
         versions = self._check()
         result = run(key, raw_config)
-        if self._check() != versions:  # A file may have been replaced and put back.
+        later_versions = self._check()  # A file may have been replaced and put back.
+        if any(_list_changed_data(path, versions[path], later_versions[path]) for path in self.data):
             result = run(key, raw_config)
             self._check()
         return result
 
-    def _check(self) -> dict[str, tuple[int, ...]]:
-        """Raise ConfigError if a file has changed, and otherwise return the versions of the files of data."""
+    def _check(self) -> dict[str, dict[str, tuple[int, ...]]]:
+        """Raise ConfigError if a file has changed, and otherwise return the versions of each path's files."""
         if self.code and (file := find_outdated_file(self.code)):
             raise ConfigError(
                 f"{file} has been edited, and Python has loaded another version of it than the study names. Restart "
                 "the interpreter, and start the study again; the runs that are done stay."
             )
-        return {file: _get_version(file) for path in self.data for file in self.watch(path) if not _is_log(file)}
+        return {path: {file: _get_version(file) for file in self.watch(path)} for path in self.data}
 
 
 _FIRST_FILES: ContextVar[FirstFiles] = ContextVar("first_files")
@@ -162,11 +163,20 @@ def _hash_each_file(path: str) -> dict[str, bytes]:
     return {file: _hash_file(file) for file in files}
 
 
-def _is_log(file: str) -> bool:
-    """Return whether this process prints to a file."""
-    with suppress(OSError):
-        return any(samestat(Path(file).stat(), fstat(descriptor)) for descriptor in (1, 2))
-    return False
+def _list_changed_data(path: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    """Return the files of a path that differ, except those beside the data in a folder, such as logs and results."""
+    files = sorted({file for file, _ in before.items() ^ after.items()})
+    if not (files and isdir(folder := expanduser(path))):
+        return files
+    from dmtl.data.tables._folders import list_folder  # Other studies need not load the readers.
+    from dmtl.data.tables.formats import READERS
+    from dmtl.data.tables.table import ReadOptions
+
+    unread_tables = set()
+    with suppress(ConfigError, OSError):
+        tables, other_files = list_folder(Path(folder), ReadOptions())
+        unread_tables = {file for file in other_files if tables and file.suffix in READERS}
+    return [file for file in files if not (_NO_DATA.search(file) or Path(file) in unread_tables)]
 
 
 def _list_folder(folder: str) -> list[str]:

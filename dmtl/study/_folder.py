@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import glob
 import hashlib
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -25,11 +25,12 @@ from dmtl.study._plots.course import load_course
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._suite import STANDARD_ATTACKS
 from dmtl.study.grid import Study
-from dmtl.study.runs import Done, read_stored_runs
+from dmtl.study.runs import RUNS_FILE, Done, read_stored_runs, store_run
 from dmtl.study.statistics import Table
 
 __all__ = [
     "PAGE_FILE",
+    "adopt_former_runs",
     "choose_folder",
     "copy_run",
     "find_runs_beside",
@@ -154,6 +155,24 @@ def keep_former_keys(folder: Path, grid: Grid) -> Grid:
             kept_keys[key] = former_key
     notes = [*grid.notes, *[_UNCHECKED_NOTE] * bool(kept_keys)]
     return grid.rename_runs(kept_keys)._replace(first_checked=first_checked, notes=notes)
+
+
+def adopt_former_runs(
+    folder: Path, stored_runs: Mapping[str, Done], keys: Collection[str], notify: Callable[[str], None]
+) -> dict[str, Done]:
+    """Store runs that lack an ``IMPORTS_SUFFIX`` under the first whole key that asks for them, in a board's folder."""
+    checked_keys = {IMPORTS_SUFFIX.sub("", key) for key in stored_runs if IMPORTS_SUFFIX.search(key)}
+    former_keys = {key: IMPORTS_SUFFIX.sub("", key) for key in keys if IMPORTS_SUFFIX.search(key)}
+    adopted_runs = {
+        key: stored_runs[former_key]._replace(key=key)
+        for key, former_key in former_keys.items()
+        if former_key in stored_runs and former_key not in checked_keys
+    }
+    for run in adopted_runs.values():
+        store_run(run, folder / RUNS_FILE)
+    if adopted_runs:
+        notify(_UNCHECKED_NOTE)
+    return adopted_runs
 
 
 def _delete_outputs(folder: Path) -> None:

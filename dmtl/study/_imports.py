@@ -6,6 +6,7 @@ import ast
 import marshal
 import os
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -13,10 +14,11 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
 from dmtl.places import LOADED_SOURCES, RUN_SOURCES, is_installed, is_user_file
 
-__all__ = ["find_outdated_file", "follow_imports", "list_imports"]
+__all__ = ["find_other_constant", "find_outdated_file", "follow_imports", "list_imports"]
 
 _BYTECODE_HEADER = 16
 
@@ -83,6 +85,46 @@ def find_outdated_file(sources: Mapping[str, bytes]) -> str:
         if LOADED_SOURCES[file][1] != sources[file]:
             return file
     return next((file for file, source in RUN_SOURCES.items() if sources.get(file, source) != source), "")
+
+
+def find_other_constant(sources: Mapping[str, bytes]) -> str:
+    """Return a clause on a constant or default that a loaded module has otherwise than its source, or an empty string.
+
+    Either the file has been edited, or the user's program has changed the module.
+    """
+    for module in [*sys.modules.values()]:
+        spec = module.__spec__ if type(module) is ModuleType else None
+        if not spec or spec.origin not in sources:
+            continue
+        if spec.origin in RUN_SOURCES and not _is_imported(Path(spec.origin).stem, sources):
+            continue
+        with suppress(SyntaxError, ValueError):  # The run reports the error in the file.
+            tree = ast.parse(sources[spec.origin])
+            names = (node for node in ast.walk(tree) if isinstance(node, ast.Name | ast.Attribute))
+            stores = Counter(
+                getattr(node, "id", getattr(node, "attr", "")) for node in names if isinstance(node.ctx, ast.Store)
+            )
+            for name, node, value in _pair_constants(tree.body, vars(module), stores):
+                with suppress(ValueError, TypeError):  # The expression is no literal.
+                    if type(value) in (bool, int, float, str) and value != ast.literal_eval(node):
+                        return f"{name} is {value!r} in this interpreter, and {ast.unparse(node)} in {spec.origin}"
+    return ""
+
+
+def _pair_constants(
+    body: list[ast.stmt], namespace: Mapping[str, Any], stores: Mapping[str, int]
+) -> Iterator[tuple[str, ast.expr, Any]]:
+    """Yield the name, the expression and the loaded value of each default, and of each name that is assigned once."""
+    for node in body:
+        member = namespace.get(getattr(node, "name", ""))
+        if isinstance(node, ast.Assign | ast.AnnAssign) and node.value:
+            name = ast.unparse(node.targets[0] if isinstance(node, ast.Assign) else node.target)
+            yield from [(name, node.value, namespace.get(name))] * (stores.get(name) == 1)
+        elif isinstance(node, ast.ClassDef) and isinstance(member, type):
+            yield from _pair_constants(node.body, vars(member), stores)
+        elif isinstance(node, ast.FunctionDef) and isinstance(member, FunctionType) and not node.decorator_list:
+            for default, value in zip(node.args.defaults, member.__defaults__ or (), strict=False):
+                yield f"a default of {node.name}", default, value
 
 
 def _is_imported(name: str, sources: Mapping[str, bytes]) -> bool:

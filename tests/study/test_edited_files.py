@@ -3,18 +3,17 @@
 import importlib
 import json
 import os
-import subprocess
 import sys
 
 import pytest
 
 import dmtl
+from dmtl.cli.leaderboard import run_board
 from dmtl.study._files import IMPORTS_SUFFIX
 from dmtl.study._imports import follow_imports
 from dmtl.study.runs import read_stored_runs
 from tests.support import commands
-from tests.support.studies import CALLS_PER_RUN, COMMAND, STUDY, Project
-from tests.support.waiting import TIMEOUT
+from tests.support.studies import CALLS_PER_RUN, STUDY, Project
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 OPTIONS = {"data": "rows.csv", "target": "y", "task": "site", "topology": "complete", "rounds": 2}
@@ -84,6 +83,40 @@ def test_a_module_that_the_user_has_imported_keeps_its_state(project):
     importlib.import_module("project.rules").SHIFT = 1
     os.utime(RULES)
     assert run_study() != plain_means
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "K = {}\ndef centre(rows): return K * rows[0]",
+        "def centre(rows, k={}): return k * rows[0]",
+        "class Rule:\n    k: float = {}\ndef centre(rows): return Rule.k * rows[0]",
+    ],
+)
+def test_runs_with_an_edited_constant_that_no_bytecode_shows_are_never_reused(project, source):
+    (project.folder / RULES).write_text(source.format(1.0))
+    importlib.import_module("project.rules")
+    (project.folder / RULES).write_text(source.format(0.5))
+    with pytest.warns(UserWarning, match=r"is 1\.0 in this interpreter, and 0\.5 in .*restart the interpreter"):
+        old_means = run_study("kept")
+    restart_interpreter()
+    assert old_means != run_study("kept") == run_study()
+
+
+def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(project, capsys):
+    options = {"data": "synthetic:rows=9", "ranks": 3, "topology": "complete", "rounds": 2, "screen": "mine.py:screen"}
+    runs = [(("mine", "", ""), options)]
+    errors = run_board(runs, project.folder / "board", 1)
+    runs_file = project.folder / "board/runs.jsonl"
+    runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
+    capsys.readouterr()
+    assert run_board(runs, project.folder / "board", 1) == errors
+    printed = capsys.readouterr().err
+    assert "1 of them done" in printed
+    assert "did not check" in " ".join(printed.split())
+    project.edit(RULES, 1)
+    restart_interpreter()
+    assert run_board(runs, project.folder / "board", 1) != errors
 
 
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
@@ -164,13 +197,17 @@ def test_a_run_whose_data_are_replaced_and_put_back_is_computed_again(project, m
     assert run_study() == run_study()
 
 
-def test_the_log_of_a_study_may_lie_among_its_data(project):
+@pytest.mark.parametrize(
+    ("name", "out", "code"),
+    [("study.log", "kept", 0), ("log.txt", "kept", 0), ("notes.md", "sites", 0), ("a.csv", "kept", 2)],
+)
+def test_only_the_data_in_a_folder_must_stay_unchanged(project, name, out, code):
     (project.folder / "sites").mkdir()
     for site in "abc":
         (project.folder / f"sites/{site}.csv").write_text("x,y\n" + "".join(f"{x},{x * x % 7}\n" for x in range(20)))
-    options = "study --data sites --target y --rounds 2 --seeds 1 --jobs 1 --over screen=median --out kept"
-    with (project.folder / "sites/study.log").open("w") as log:
-        assert subprocess.run([*COMMAND, *options.split()], stderr=log, timeout=TIMEOUT).returncode == 0
+    project.plan_accident(2, f"with open('sites/{name}', 'a') as file: file.write('1,2\\n')")
+    options = "study --data sites --target y --rounds 2 --seeds 2 --jobs 1 --over screen=mine.py:screen --out"
+    assert commands.dmtl(*options.split(), out).code == code
 
 
 def test_a_passing_error_is_tried_again_also_by_a_part_and_a_refusal_is_not(project):

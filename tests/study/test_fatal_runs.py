@@ -82,3 +82,30 @@ def test_under_mpirun_the_next_start_gets_past_a_fatal_run(project, mpirun):
     (project.folder / "mine.py").write_text(FATAL_SCREEN)
     codes = [mpirun(2, *COMMAND[1:], *ARGUMENTS, "--seeds", "1", "--jobs", "1").returncode for _ in range(2)]
     assert (bool(codes[0]), codes[1], count_results(project)) == (True, 4, 2)
+
+
+@pytest.mark.mpi
+def test_under_ulfm_a_script_can_start_two_studies(project, mpirun, ulfm):
+    command = [*COMMAND, *STUDY, "--seeds", "1", "--jobs", "1", "--out"]
+    script = f"import subprocess\nfor out in 'ab': subprocess.run([*{[*map(str, command)]}, out], check=True)"
+    assert mpirun(2, "-c", script, launcher=ulfm).returncode == 0
+    assert os.path.exists("b/table.csv")
+
+
+@pytest.mark.mpi
+def test_under_mpirun_a_former_death_does_not_end_the_process_that_tries_the_run_again(project, mpirun):
+    (project.folder / "mine.py").write_text(
+        "import os, time\n"
+        "def screen(rows):\n"
+        "    if os.path.exists('full'):\n"
+        "        os.kill(os.getpid(), 9)\n"
+        "    while os.environ.get('OMPI_COMM_WORLD_RANK') == '1' and not os.path.exists('kept/table.csv'):\n"
+        "        time.sleep(0.05)\n"
+        "    return rows[0]\n"
+    )
+    (project.folder / "full").touch()
+    assert start("--jobs", "2").returncode == 4
+    (project.folder / "full").unlink()
+    (project.folder / "kept/table.csv").unlink()
+    assert mpirun(2, *COMMAND[1:], *ARGUMENTS, "--jobs", "1").returncode == 0
+    assert count_results(project) == 6

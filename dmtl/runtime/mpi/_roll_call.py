@@ -9,6 +9,7 @@ from time import sleep
 
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.runtime.links.failures import is_fault_tolerant
+from dmtl.runtime.mpi.launchers import is_child_of_launcher
 from dmtl.runtime.mpi.watchdog import disarm
 from dmtl.runtime.mpi.world import detect_launcher, start_mpi
 
@@ -19,7 +20,7 @@ __all__ = ["notice_dead_processes"]
 def notice_dead_processes(message: str) -> Iterator[None]:
     """Under ULFM, wait until all living processes have left the block. Raise TransportError if any has died."""
     world = None
-    if is_fault_tolerant() and detect_launcher().size > 1:
+    if is_fault_tolerant() and detect_launcher().size > 1 and is_child_of_launcher():  # A rank starts MPI once.
         with suppress(TransportError):  # The block does not need MPI.
             world = start_mpi(finalize=False)
         disarm()

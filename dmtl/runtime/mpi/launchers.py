@@ -30,6 +30,7 @@ __all__ = [
     "Launch",
     "detect_launcher",
     "get_local_rank",
+    "is_child_of_launcher",
     "is_child_of_rank",
     "mark_rank",
     "read_parent_pid",
@@ -131,6 +132,11 @@ def get_local_rank(environment: Mapping[str, str] = os.environ) -> int:
 def mark_rank() -> None:
     """Mark this process as a rank in the environment, so that its child processes know that they are not ranks."""
     os.environ[_MARK] = f"{os.getpid()} {_hash_job(os.environ)}"
+
+
+def is_child_of_launcher() -> bool:
+    """Return whether the launcher itself has started this process, so that no later program needs its rank."""
+    return Path(read_program_path(os.getppid())).name.startswith(_PROGRAMS)
 
 
 def is_child_of_rank() -> bool:
