@@ -19,8 +19,8 @@ __all__ = ["BatchedCache", "bind_weakly", "cache_on_instance"]
 
 S = TypeVar("S")
 T = TypeVar("T")
-_OWNER: Any = object()
-"""The mark that is stored in place of a result which is its own owner."""
+_OWNER: Any = ...
+"""The mark that is stored in place of a result which is its own owner. A copy keeps its identity."""
 
 
 def bind_weakly(method: Callable[..., T]) -> Callable[..., T]:

@@ -30,7 +30,7 @@ from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
-from dmtl.experiment._caches import bind_weakly, cache_on_instance
+from dmtl.experiment._caches import cache_on_instance
 from dmtl.experiment._defence.powerless import explain_powerless_attackers
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._planner.decisions import DecisionLog
@@ -516,15 +516,14 @@ class Plan:
 
         return TuningGrid(self.config, self.method, self.algorithm, self.task, self.screen, bool(self.byzantine))
 
-    @cached_property
-    def _get_variant(self) -> Callable[[Indices, bool], Plan]:
-        """A cached function that returns the plan of a point of the tuning grid, as a trial or as the final run."""
-        return cache(bind_weakly(self._make_variant))
-
-    def _make_variant(self, indices: Indices, is_final: bool) -> Plan:
-        config, method, task = self._grid.configure_variant(indices, is_final)
-        algorithm = bind_and_wrap(method, self.config, self.info)
-        return copy_plan(self, config=config, method=method, task=task, algorithm=algorithm)
+    def _get_variant(self, indices: Indices, is_final: bool) -> Plan:
+        """Return the plan of a point of the tuning grid, as a trial or as the final run. It is made once."""
+        variants: dict[tuple[Indices, bool], Plan] = vars(self).setdefault("_variants", {})
+        if (indices, is_final) not in variants:
+            config, method, task = self._grid.configure_variant(indices, is_final)
+            algorithm = bind_and_wrap(method, self.config, self.info)
+            variants[indices, is_final] = copy_plan(self, config=config, method=method, task=task, algorithm=algorithm)
+        return variants[indices, is_final]
 
     @property
     def _final_plan(self) -> Plan:

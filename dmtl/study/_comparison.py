@@ -265,12 +265,10 @@ def _describe_screening(runs: Sequence[Planned]) -> Iterator[Note]:
     if selected_runs:
         budgets = [(run.labels, budget) for run in selected_runs for budget in _read_budgets(run.taken).values()]
         smallest = min((budget for _, budget in budgets), key=int)
-        names = [
-            name for run in selected_runs for name, budget in _read_budgets(run.taken).items() if budget != smallest
-        ]
+        screens = dict.fromkeys(_state_budget(run.taken, smallest) for run in selected_runs)
         yield Note(
             f"Cells differ in the budget of their screens: {_describe_values(budgets, other_labels)}. To make them "
-            f"equal, state one for all, as in --screen {names[0]}={smallest}."
+            f"equal, state one for all, as in --over screen={','.join(screens)}."
         )
     selected_runs, other_labels = select_runs(_has_more_copies)
     if selected_runs:
@@ -297,6 +295,12 @@ def _read_budgets(outline: Outline) -> dict[str, str]:
         for key, value in settings.items()
         if owner.startswith(("screen ", "pre-screen ")) and key in BUDGET_KEYS and value.isdecimal()
     }
+
+
+def _state_budget(outline: Outline, budget: str) -> str:
+    """Return the names of the parts of a screen, joined by '+', with this value for each of their budgets."""
+    settings = {name.rpartition(":")[0]: f"{name}={budget}" for name in _read_budgets(outline)}
+    return "+".join(settings.get(part, part) for part in outline[_RUN_OWNER]["screen"].split("+"))
 
 
 def _has_other_budget(run: Planned, rival: Planned) -> bool:
@@ -432,11 +436,13 @@ def _advise_common_step(runs: Sequence[Planned]) -> str:
     """Return how to make the step sizes equal if a user's method got another one than a rival, or an empty string."""
     steps = [(run, run.taken[_TRAINING].get("step_size", "")) for run in runs]
     steps = [(run, step) for run, step in steps if _parse_number(step)]
-    own_methods = [run.taken[_RUN_OWNER]["algorithm"] for run, _ in steps if has_own_code(run.taken, "algorithm")]
-    if not (own_methods and _has_difference_within_group([(_identify_rivals(run), step) for run, step in steps])):
+    has_own_method = any(has_own_code(run.taken, "algorithm") for run, _ in steps)
+    if not (has_own_method and _has_difference_within_group([(_identify_rivals(run), step) for run, step in steps])):
         return ""
     smallest = min((step for _, step in steps), key=float)
-    return f"To make them equal, state one for all, as in --algorithm {own_methods[0]}:step_size={smallest}."
+    methods = dict.fromkeys(f"{run.taken[_RUN_OWNER]['algorithm']}:step_size={smallest}" for run, _ in steps)
+    option = "--over algorithm=" if len(methods) > 1 else "--algorithm "
+    return f"To make them equal, state one for all, as in {option}{','.join(methods)}."
 
 
 def _identify_rivals(run: Planned) -> Hashable:

@@ -66,6 +66,11 @@ def describe_untested_cells(results: Sequence[Result]) -> list[Note]:
         "an earlier release may not have seen that the messages are models, which weakened personalising and "
         "--screen auto. Repeat the study with another --out",
     )
+    notes += _describe_affected_runs(
+        successful_runs,
+        _has_former_rho,
+        "an earlier release kept rho at its default, which new runs may raise. To treat all alike, use another --out",
+    )
     for setting in successful_runs[0].settings if successful_runs else ():
         notes += _describe_identical_cells(successful_runs, setting)
     return [*notes, *_describe_shared_runs(results)]
@@ -174,6 +179,14 @@ def _has_failed_trial(run: Result) -> bool:
     has_step = "step_size" in run.taken.get(f"algorithm {run.taken['']['algorithm']}", ())
     needs_trial = run.is_personalised or run.setup.get("screen", "").endswith("auto")
     return has_step and needs_trial and "step_size" not in run.setup.get("algorithm", "")
+
+
+def _has_former_rho(run: Result) -> bool:
+    """Return whether release 0.20.0 has computed a run whose open rho may now rise, although its key is the same."""
+    if not run.taken or SCREENING in run.taken or run.setup.get("format") != "20" or "byzantine" in run.setup:
+        return False
+    is_open = run.taken[""]["algorithm"] in ("pdmm", "dadmm") and "rho=" not in run.setup.get("algorithm", "")
+    return is_open and (run.setup.get("standardise") == "none" or "start_from" in run.setup)
 
 
 def _is_isolated(run: Result) -> bool:

@@ -275,8 +275,8 @@ def train(name, loggers, saves):
 
 os.chdir(sys.argv[1])
 warnings.simplefilter("always", UserWarning)
-train("named", [CSVLogger("logs", name, "a", flush_logs_every_n_steps=1) for name in ("first", "second")], False)
 train("own", CSVLogger("logs", f"site{rank}", "a"), False)
+train("named", [CSVLogger("logs", name, "a", flush_logs_every_n_steps=1) for name in ("first", "second")], False)
 train("evaluated", CSVLogger("logs", "evaluated", "a"), False)
 for name in ("started", "restarted"):
     train(name, CSVLogger("numbered", version=int(os.environ["SLURM_JOB_ID"])), True)
@@ -299,6 +299,7 @@ def test_under_slurm_each_log_has_one_writer_and_a_numbered_restart_warns(mpirun
         rows = csv.DictReader((tmp_path / "logs" / folder / "metrics.csv").read_text().splitlines())
         assert [float(row["site"]) for row in rows if row["site"]] == [int("1" in folder)] * 4
     assert done.stderr.count("has evaluated into") == 1
+    assert done.stderr.count("evaluates before fit") == 1
 
 
 ACCELERATE = """

@@ -1,5 +1,6 @@
 """Nothing of a finished run waits for the garbage collector, which large arrays do not prompt."""
 
+import copy
 import gc
 
 import numpy as np
@@ -10,6 +11,8 @@ import dmtl
 from dmtl.core.task import Task
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.tables.table import Table
+from dmtl.experiment._alone import score_baseline
+from dmtl.runtime.runner import Runner
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -75,3 +78,18 @@ def test_a_tuned_node_outlives_the_last_other_reference_to_its_plan():
     config = dmtl.load({"algorithm": "laplacian", "tune": "strength", "rounds": 40})
     node = dmtl.plan(config, ranks=4).node(0)
     assert node.algorithm.choice((1,), False).task.dim == node.task.dim
+
+
+@pytest.mark.parametrize("make_copy", [copy.copy, copy.deepcopy])
+@pytest.mark.parametrize("settings", [{"tune": "strength=0.1:1"}, {"data": "produc", "tasks": "0-3"}], ids=str)
+def test_the_copy_of_a_plan_outlives_the_original(make_copy, settings):
+    def make_plan():
+        plan = dmtl.plan(dmtl.Config(algorithm="laplacian", rounds=12, **settings), ranks=4)
+        score_baseline(plan, [plan.node(0)])
+        return plan
+
+    plans = make_plan(), make_copy(make_plan())
+    gc.collect()
+    original, copied = ([state.x for state in Runner(plan, progress=False).run().states] for plan in plans)
+    np.testing.assert_array_equal(copied, original)
+    assert score_baseline(plans[1], [plans[1].node(1)]) == score_baseline(plans[0], [plans[0].node(1)])

@@ -9,11 +9,13 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.algorithms import Diffusion
 from dmtl.cli.leaderboard import run_board
-from dmtl.experiment._defence.payload import bypasses_aggregate
+from dmtl.experiment._defence.payload import bypasses_aggregate, needs_trial_step
 from dmtl.experiment.config import hash_config, to_toml
 from dmtl.study import leaderboard
 from dmtl.study._comparison import SCREENING
+from dmtl.study.grid import parse_over
 from dmtl.study.runs import run_on_mpi, run_once
 from tests.core.test_vacancies import compare
 from tests.study import own_rules
@@ -95,8 +97,8 @@ def test_the_budget_that_the_note_advises_makes_open_budgets_equal(tmp_path):
     is_equal, notes = study("screen", ["trimmed-mean", f"{OWN}trim"], **options, out=tmp_path)
     assert not is_equal
     assert "budget" in "".join(re.findall(r"footnotesize.*", (tmp_path / "table.tex").read_text()))
-    advice = re.search(r"as in --screen (\S+)\.", notes)[1]
-    is_equal, notes = study("screen", ["trimmed-mean", advice], **options)
+    advice = re.search(r"as in --over (\S+)\.", notes)[1]
+    is_equal, notes = study("screen", parse_over([advice])["screen"], **options)
     assert is_equal
     assert BUDGET not in notes
 
@@ -105,8 +107,8 @@ def test_the_step_that_the_note_advises_makes_a_method_equal_to_its_copy():
     options = {"data": "digits", "ranks": 10, "byzantine": 2, "rounds": 2, "screen": "median"}
     is_equal, notes = study("algorithm", ["diffusion", f"{OWN}Gossip"], **options)
     assert not is_equal
-    step = re.search(r"as in --algorithm \S+Gossip(:\S+)\.", notes)[1]
-    is_equal, notes = study("algorithm", [f"diffusion{step}", f"{OWN}Gossip{step}"], **options)
+    advice = re.search(r"as in --over (\S+)\.", notes)[1]
+    is_equal, notes = study("algorithm", parse_over([advice])["algorithm"], **options)
     assert is_equal
     assert STEPS not in notes
 
@@ -118,6 +120,28 @@ def test_the_step_that_the_note_advises_makes_the_average_equal_to_its_copy():
     assert not is_equal
     assert study("screen", screens, **options, equal_screens=True)[0]
     assert study("screen", screens, **options | {"algorithm": re.search(r"as in --algorithm (\S+)\.", notes)[1]})[0]
+
+
+def test_a_method_whose_trial_needs_no_step_counts_as_uncorrected():
+    class Subclass(Diffusion):
+        def send(self, state, view):
+            return super().send(state, view)
+
+    topology = dmtl.plan(dmtl.Config(), ranks=4).topology
+    assert needs_trial_step(own_rules.Gossip(), topology)
+    assert not needs_trial_step(Subclass(), topology)
+
+
+def test_a_study_of_0_20_0_says_that_rho_may_now_rise(tmp_path):
+    options = {"standardise": "none", "out": tmp_path}
+    assert (
+        "rho at its default"
+        not in study("algorithm", ["pdmm", "pdmm:rho=2"], **options, byzantine=None, attack=None)[1]
+    )
+    path = tmp_path / "runs.jsonl"
+    path.write_text(path.read_text().replace(f'"{SCREENING}"', '"training "'))
+    notes = study("algorithm", ["pdmm", "pdmm:rho=2"], **options, byzantine=None, attack=None)[1]
+    assert "For algorithm=pdmm, an earlier release kept rho at its default" in notes
 
 
 def test_the_trial_of_a_method_has_its_default_step():

@@ -9,7 +9,7 @@ no rows of the run, so all processes reach the same answer.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -46,9 +46,9 @@ def has_unknown_payload(method: Method, topology: Topology) -> bool:
 
 
 def needs_trial_step(method: Method, topology: Topology) -> bool:
-    """Return whether a user's method shows that it sends models only once its trial has the default step size."""
+    """Return whether the trial of a user's method has another outcome without its default step size."""
     has_open_step = _is_payload_undeclared(method) and method.common_step and method._unwrap().step_size is None
-    return has_open_step and find_payload(method, topology) is not Payload.OTHER
+    return has_open_step and find_payload(method, topology) is not observe_payload(cast(Any, method), topology, False)
 
 
 def _is_payload_undeclared(method: Method) -> bool:
@@ -61,11 +61,11 @@ def _is_payload_undeclared(method: Method) -> bool:
     )
 
 
-def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
+def observe_payload(method: Algorithm[Any], topology: Topology, fills_step: bool = True) -> Payload:
     """Return the kind of vectors that a method sends at the optimum of a trial task, among identical neighbours."""
     matches = []
     try:
-        node = _build_trial_node(method, topology, Average())
+        node = _build_trial_node(method, topology, Average(), fills_step)
         state = node.start(_OPTIMUM.copy())
         neighbour_count = len(state.view.sources)
         for _ in range(_ROUNDS):
@@ -83,12 +83,12 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     return Payload.MODELS if is_model.all() else Payload.MODEL_FIRST
 
 
-def _build_trial_node(method: Algorithm[Any], topology: Topology, screen: Screen) -> Node:
+def _build_trial_node(method: Algorithm[Any], topology: Topology, screen: Screen, fills_step: bool = True) -> Node:
     """Return a node with the trial task. As in a run, its method gets the default step size if it has none."""
     features = np.tile(np.eye(len(_OPTIMUM)), (2, 1))
     targets = features @ _OPTIMUM
     task = LeastSquares(l2=0.0, bias=False).build(Dataset(features, targets, features, targets, features, targets))
-    if method.common_step and method._unwrap().step_size is None:
+    if fills_step and method.common_step and method._unwrap().step_size is None:
         method = method.with_smoothness(task.smoothness * method.gain(task))
     return Node(topology.view(0), task, method, screen)
 

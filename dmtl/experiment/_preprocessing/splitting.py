@@ -66,6 +66,10 @@ class SplitRows:
     _withheld: dict[int, int] = field(default_factory=dict)
     """For each rank with too few rows to send a summary, the number of parameters of that summary."""
 
+    def __deepcopy__(self, memo: object) -> SplitRows:
+        """Let copies of a plan share these rows, whose cached functions refer weakly to this object."""
+        return self
+
     def get_label(self, rank: int) -> str:
         """Return the name of a rank's task."""
         return self.pool.labels[rank] if self.config.partition == NATURAL and self.pool.labels else f"rank {rank}"

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core.errors import ConfigError
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.peer._checkpoints import archive
 from dmtl.peer._checkpoints.member import allgather_values
 from dmtl.peer._frameworks.base import SiteCallback, is_same_folder, is_same_path
@@ -23,6 +24,7 @@ __all__ = ["LightningEvents"]
 
 _RESUME = "To resume, pass that path, or give each rank its own version or dirpath."
 _MIXED_LOG = "rank {} has evaluated into {}, where sites may mix or erase their rows. Give each logger its own folder."
+_UNCHECKED_LOG = "rank {} evaluates before fit. Sites whose loggers name the same folder overwrite each other's rows."
 _FILE_LOGGERS = ("CSVLogger", "TensorBoardLogger")
 
 
@@ -49,9 +51,13 @@ class LightningEvents(SiteCallback):
     def setup(self, trainer: Any, module: Any, stage: str) -> None:
         """Give each rank its own folder for the default logger, and so for checkpoints, if ranks share a path."""
         # Lightning has read this rank from SLURM_PROCID, and silences the loggers of all ranks but 0.
-        sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only.rank = trainer.global_rank
+        rank_zero_only = sys.modules["lightning_utilities.core.rank_zero"].rank_zero_only
+        was_silent = rank_zero_only.rank != trainer.global_rank
+        rank_zero_only.rank = trainer.global_rank
         if stage != "fit":  # Perhaps not all ranks evaluate, so they cannot compare their folders.
             self._has_evaluated = True
+            if was_silent and any(type(logger).__name__ in _FILE_LOGGERS for logger in trainer.loggers):
+                log_inferences([_UNCHECKED_LOG.format(self._peer.rank)])
             return
         self._check_unused()
         refuse_ddp(self._peer.size)

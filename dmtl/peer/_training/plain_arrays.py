@@ -7,8 +7,10 @@ SGD is its first value minus the step size times the sum of all results so far. 
 new gradient, as if it were a model, and returns how far the sum has moved. Whatever a screen clips or a link loses in
 one round remains as a difference between the sums, which later rounds make up for.
 
-Gradients that are not finite end the job only if most neighbours report them too, so a minority can neither cause nor
-prevent that. A synchronous rank reports one in its header. An asynchronous rank has no header, and skips the round with
+Gradients that are not finite end the job only if most neighbours report them too, so a minority of the neighbours
+can neither cause nor prevent that. Any other failing rank warns, even if many do, as around the hub of a star.
+
+A synchronous rank reports an overflow in its header. An asynchronous rank has no header, and skips the round with
 a message whose bits are all set, which is invalid.
 
 A metric is the exact average of the weighted values over that of the weights. A missing message counts as NaN, which
@@ -45,8 +47,8 @@ _SITES_LEFT_OUT = "a metric leaves out sites that have finished or are waiting. 
 _MISSED_STEPS = "rank {} has missed steps, and kind='gradient' needs equally many on all ranks. Use peer.optimizer."
 _OVERFLOW = "rank {} leaves out a gradient that is not finite, and must skip this step. See help(peer.average)."
 _FAILS_ALONE = (
-    "rank {} has stopped learning: its gradients are not finite, unlike those of most neighbours. Check its model "
-    "before you use it, and look for missing or huge values in its data."
+    "rank {} has stopped learning: its gradients are not finite, unlike those of half its neighbours or more. Check "
+    "its model before you use it, and look for missing or huge values in its data."
 )
 _MAX_OVERFLOWS = 64
 """So many gradients in a row that are not finite are a fault. GradScaler begins at 2**16, and halves that for each."""
@@ -145,7 +147,7 @@ class SummedGradients(AveragedArrays):
     _common_overflow_count = 0
     """How many of the latest overflows in a row most neighbours had too."""
     _fails_alone = False
-    """Whether most neighbours had a finite gradient at this rank's latest overflow."""
+    """Whether at least half the neighbours had a finite gradient at this rank's latest overflow."""
 
     def __init__(
         self, scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], tensors: FlatTensors, kind: str
