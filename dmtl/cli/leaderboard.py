@@ -18,7 +18,7 @@ import numpy as np
 from dmtl._inputs.kinds import Kind
 from dmtl.cli._console import format_count, print_notice
 from dmtl.cli.options import make_settings_reader
-from dmtl.cli.study import count_workers
+from dmtl.cli.study import count_workers, measure_memory_share
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import translate_write_errors
 from dmtl.results.report.formatting import wrap_to_terminal
@@ -122,12 +122,9 @@ def run_board(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: 
     results |= adopt_former_runs(folder, results, runs_by_key, print_notice)
     pending_runs = {key: settings for key, (_, settings) in runs_by_key.items() if key not in results}
     print_notice(f"{len(runs_by_key)} runs, {len(runs_by_key) - len(pending_runs)} of them done")
-    results |= {
-        run.key: run
-        for run in show_progress(
-            compute_and_store_runs(pending_runs, folder, jobs or count_workers()), len(pending_runs)
-        )
-    }
+    memory = 0 if jobs else measure_memory_share()
+    new_runs = compute_and_store_runs(pending_runs, folder, jobs or count_workers(), memory=memory)
+    results |= {run.key: run for run in show_progress(new_runs, len(pending_runs))}
     errors = defaultdict[Place, tuple[float, ...]](tuple)
     for key, (cell, _) in runs_by_key.items():
         rows = [row for row in results[key].rows if not row["byzantine"]]

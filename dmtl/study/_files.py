@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ConfigError
+from dmtl.experiment._stored_code import list_import_paths
 from dmtl.experiment.user_code import is_import_path, list_source_files
 from dmtl.places import forget_edited_files, is_installed, load_object
 from dmtl.study._imports import find_outdated_file, follow_imports, list_imports
@@ -117,6 +118,9 @@ def hash_files(settings: Mapping[str, Any]) -> tuple[bytes, str]:
     names = (name for text in _iterate_strings(settings) for name in _IMPORT_PATH.findall(text))
     modules = frozenset((*list_source_files(settings), *names))
     if modules not in first_files.code_digests:
+        for import_path in filter(list_source_files, list_import_paths(settings)):
+            with suppress(ConfigError):  # The file may extend the search path. The run reports an error in it.
+                load_object(import_path, "the code")
         first_files.code_digests[modules] = _hash_code(modules, first_files)
     code_digest, suffix = first_files.code_digests[modules]
     return b"".join(digests) + code_digest, suffix
@@ -128,9 +132,6 @@ def _hash_code(modules: frozenset[str], first_files: FirstFiles) -> tuple[bytes,
     for module in modules:
         _collect_module(module, sources)
     digests = b"".join(_hash_file(str(source)) for source in sorted(sources))
-    for module in sorted(module for module in modules if module.endswith(".py")):
-        with suppress(ConfigError):  # The file may extend the search path. The run reports an error in it.
-            load_object(f"{module}:__name__", "the code")
     near_files = {spell(source) for source in sources for spell in (abspath, realpath)}
     code = follow_imports(file for file in near_files if not is_installed(file))
     first_files.code = code | first_files.code

@@ -94,7 +94,7 @@ def find_other_constant(sources: Mapping[str, bytes]) -> str:
     """
     for module in [*sys.modules.values()]:
         spec = module.__spec__ if type(module) is ModuleType else None
-        if not spec or spec.origin not in sources:
+        if not (spec and spec.origin and spec.origin in sources):
             continue
         if spec.origin in RUN_SOURCES and not _is_imported(Path(spec.origin).stem, sources):
             continue

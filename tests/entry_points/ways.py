@@ -9,6 +9,7 @@ import io
 import json
 import logging
 import pickle
+import shlex
 import subprocess
 import sys
 import warnings
@@ -94,7 +95,8 @@ def of_folder(code: int, printed: str, out: Path) -> Happened:
     events = {rank: read_events(log)[0] for rank, log in read_rank_logs(out).items()}
     losses = {rank: event["loss"] for rank, own in events.items() for event in own if event["event"] == "round"}
     models = {rank: state["model.x"].tobytes() for rank, state in states.items()}
-    shown = [line.replace(str(out), "OUT") for line in lines if not line.startswith(("round ", f"{RANKS} ranks in"))]
+    lines = [line.replace(shlex.quote(str(out)), "OUT").replace(str(out), "OUT") for line in lines]
+    shown = [line for line in lines if not line.startswith(("round ", f"{RANKS} ranks in"))]
     # Only a simulation measures the influence of an attack, so its verdict is another one.
     shown = ["the verdict" if "the attack '" in line else line for line in shown]
     shown = [line for line in shown if "without attack" not in line and not line.startswith("largest rise")]

@@ -12,11 +12,13 @@ import numpy as np
 import pytest
 
 import dmtl as package
+from dmtl.experiment.config import to_toml
 from dmtl.formats.table import FORMAT
 from tests.releases.store import DRAWN, STUDY, own_loop
 from tests.support.commands import dmtl
 
 RUN = f"run {DRAWN} --algorithm laplacian --rounds 3 --out run -q".split()
+NEWER_LINE = f"format = {FORMAT}", f"format = {FORMAT + 1}"
 REFUSAL = f"has format {FORMAT + 1} and this dmtl reads formats 1 to {FORMAT}: upgrade dmtl."
 
 
@@ -60,7 +62,7 @@ def test_each_file_of_a_run_has_the_number():
 def test_a_newer_file_of_a_run_is_refused(monkeypatch, writer, words):
     with monkeypatch.context() as later:
         if writer == "experiment.config":
-            later.setattr(f"dmtl.{writer}.FORMAT", FORMAT + 1)
+            later.setattr("dmtl.results.folder.to_toml", lambda config: to_toml(config).replace(*NEWER_LINE, 1))
         else:
             later.setattr(f"dmtl.{writer}.declared_format", ContextVar("format", default=FORMAT + 1))
         assert dmtl(*RUN).code == 0

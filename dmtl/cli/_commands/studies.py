@@ -75,7 +75,9 @@ def reproduce(name: str, data: str, quick: bool, seeds: int | None, out: str, jo
 @click.command()
 @click.argument("screens", nargs=-1, metavar="[SCREEN]...")
 @click.option("--out", default="runs/leaderboard", show_default=True, metavar="DIR", help="Folder for the runs.")
-@click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
+@click.option(
+    "--jobs", type=click.IntRange(min=0), default=0, help="Parallel runs. Default: as cores and memory allow."
+)
 @click.option("--seeds", type=click.IntRange(min=1), help="Use the first seeds only: 1 for a first look.")
 @click.option("--markdown", is_flag=True, help="Print a Markdown table with the means over all attacks.")
 @click.option(

@@ -9,7 +9,7 @@ no rows of the run, so all processes reach the same answer.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 
@@ -45,10 +45,10 @@ def has_unknown_payload(method: Method, topology: Topology) -> bool:
     return _is_payload_undeclared(method) and find_payload(method, topology) is not Payload.MODELS
 
 
-def needs_trial_step(method: Method, topology: Topology) -> bool:
+def needs_trial_step(method: Algorithm[Any], topology: Topology) -> bool:
     """Return whether the trial of a user's method has another outcome without its default step size."""
     has_open_step = _is_payload_undeclared(method) and method.common_step and method._unwrap().step_size is None
-    return has_open_step and find_payload(method, topology) is not observe_payload(cast(Any, method), topology, False)
+    return has_open_step and find_payload(method, topology) is not observe_payload(method, topology, False)
 
 
 def _is_payload_undeclared(method: Method) -> bool:
