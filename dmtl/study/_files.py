@@ -17,7 +17,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import lru_cache
 from importlib.machinery import PathFinder
-from os.path import abspath, expanduser, isdir, isfile, realpath
+from os import fstat
+from os.path import abspath, expanduser, isdir, isfile, realpath, samestat
 from pathlib import Path
 from typing import Any
 
@@ -170,14 +171,21 @@ def _list_changed_data(path: str, before: Mapping[str, Any], after: Mapping[str,
     if not (files and isdir(folder := expanduser(path))):
         return files
     from dmtl.data.tables._folders import list_folder  # Other studies need not load the readers.
-    from dmtl.data.tables.formats import READERS
     from dmtl.data.tables.table import ReadOptions
 
-    unread_tables = set()
     with suppress(ConfigError, OSError):
-        tables, other_files = list_folder(Path(folder), ReadOptions())
-        unread_tables = {file for file in other_files if tables and file.suffix in READERS}
-    return [file for file in files if not (_NO_DATA.search(file) or Path(file) in unread_tables)]
+        if tables := {table.path for table in list_folder(Path(folder), ReadOptions())[0]}:
+            suffixes = {table.suffix for table in tables}
+            deleted_tables = {file for file in files if Path(file).suffix in suffixes and not isfile(file)}
+            return [file for file in files if Path(file) in tables or file in deleted_tables]
+    return [file for file in files if not (_NO_DATA.search(file) or _is_log(file))]
+
+
+def _is_log(file: str) -> bool:
+    """Return whether this process prints to a file."""
+    with suppress(OSError):
+        return any(samestat(Path(file).stat(), fstat(descriptor)) for descriptor in (1, 2))
+    return False
 
 
 def _list_folder(folder: str) -> list[str]:

@@ -160,13 +160,13 @@ def keep_former_keys(folder: Path, grid: Grid) -> Grid:
 def adopt_former_runs(
     folder: Path, stored_runs: Mapping[str, Done], keys: Collection[str], notify: Callable[[str], None]
 ) -> dict[str, Done]:
-    """Store runs that lack an ``IMPORTS_SUFFIX`` under the first whole key that asks for them, in a board's folder."""
-    checked_keys = {IMPORTS_SUFFIX.sub("", key) for key in stored_runs if IMPORTS_SUFFIX.search(key)}
-    former_keys = {key: IMPORTS_SUFFIX.sub("", key) for key in keys if IMPORTS_SUFFIX.search(key)}
+    """Store a board's runs that lack an ``IMPORTS_SUFFIX`` under those keys that have its folder's first one."""
+    first_suffix = next((match[0] for key in stored_runs if (match := IMPORTS_SUFFIX.search(key))), "")
+    former_keys = {key: IMPORTS_SUFFIX.sub("", key) for key in keys if first_suffix in key and key not in stored_runs}
     adopted_runs = {
         key: stored_runs[former_key]._replace(key=key)
         for key, former_key in former_keys.items()
-        if former_key in stored_runs and former_key not in checked_keys
+        if former_key in stored_runs
     }
     for run in adopted_runs.values():
         store_run(run, folder / RUNS_FILE)

@@ -92,22 +92,23 @@ def find_other_constant(sources: Mapping[str, bytes]) -> str:
 
     Either the file has been edited, or the user's program has changed the module.
     """
-    for module in [*sys.modules.values()]:
-        spec = module.__spec__ if type(module) is ModuleType else None
-        if not (spec and spec.origin and spec.origin in sources):
-            continue
-        if spec.origin in RUN_SOURCES and not _is_imported(Path(spec.origin).stem, sources):
-            continue
+    trees = {}
+    for file, source in sources.items():
         with suppress(SyntaxError, ValueError):  # The run reports the error in the file.
-            tree = ast.parse(sources[spec.origin])
-            names = (node for node in ast.walk(tree) if isinstance(node, ast.Name | ast.Attribute))
-            stores = Counter(
-                getattr(node, "id", getattr(node, "attr", "")) for node in names if isinstance(node.ctx, ast.Store)
-            )
-            for name, node, value in _pair_constants(tree.body, vars(module), stores):
-                with suppress(ValueError, TypeError):  # The expression is no literal.
-                    if type(value) in (bool, int, float, str) and value != ast.literal_eval(node):
-                        return f"{name} is {value!r} in this interpreter, and {ast.unparse(node)} in {spec.origin}"
+            trees[file] = ast.parse(source)
+    nodes = [node for tree in trees.values() for node in ast.walk(tree)]
+    attributes = [node.attr for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
+    for module in [*sys.modules.values()]:
+        file = str(module.__spec__.origin) if type(module) is ModuleType and module.__spec__ else ""
+        if file not in trees or (file in RUN_SOURCES and not _is_imported(Path(file).stem, sources)):
+            continue
+        nodes = [*ast.walk(trees[file])]
+        stores = Counter(node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
+        stores.update([*attributes, *(node.asname or node.name for node in nodes if isinstance(node, ast.alias))])
+        for name, node, value in () if "*" in stores else _pair_constants(trees[file].body, vars(module), stores):
+            with suppress(ValueError, TypeError):  # The expression is no literal.
+                if type(value) in (bool, int, float, str) and value != ast.literal_eval(node):
+                    return f"{name} is {value!r} in this interpreter, and {ast.unparse(node)} in {file}"
     return ""
 
 

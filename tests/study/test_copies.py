@@ -15,7 +15,6 @@ from dmtl.experiment._defence.payload import bypasses_aggregate, needs_trial_ste
 from dmtl.experiment.config import hash_config, to_toml
 from dmtl.study import leaderboard
 from dmtl.study._comparison import SCREENING
-from dmtl.study.grid import parse_over
 from dmtl.study.runs import run_on_mpi, run_once
 from tests.core.test_vacancies import compare
 from tests.study import own_rules
@@ -97,8 +96,8 @@ def test_the_budget_that_the_note_advises_makes_open_budgets_equal(tmp_path):
     is_equal, notes = study("screen", ["trimmed-mean", f"{OWN}trim"], **options, out=tmp_path)
     assert not is_equal
     assert "budget" in "".join(re.findall(r"footnotesize.*", (tmp_path / "table.tex").read_text()))
-    advice = re.search(r"as in --over (\S+)\.", notes)[1]
-    is_equal, notes = study("screen", parse_over([advice])["screen"], **options)
+    advice = re.search(r"values of --over, as in (\S+) and (\S+)\.", notes).groups()
+    is_equal, notes = study("screen", [*advice], **options)
     assert is_equal
     assert BUDGET not in notes
 
@@ -107,8 +106,8 @@ def test_the_step_that_the_note_advises_makes_a_method_equal_to_its_copy():
     options = {"data": "digits", "ranks": 10, "byzantine": 2, "rounds": 2, "screen": "median"}
     is_equal, notes = study("algorithm", ["diffusion", f"{OWN}Gossip"], **options)
     assert not is_equal
-    advice = re.search(r"as in --over (\S+)\.", notes)[1]
-    is_equal, notes = study("algorithm", parse_over([advice])["algorithm"], **options)
+    advice = re.search(r"values of --over, as in (\S+) and (\S+)\.", notes).groups()
+    is_equal, notes = study("algorithm", [*advice], **options)
     assert is_equal
     assert STEPS not in notes
 

@@ -103,9 +103,24 @@ def test_runs_with_an_edited_constant_that_no_bytecode_shows_are_never_reused(pr
     assert old_means != run_study("kept") == run_study()
 
 
+@pytest.mark.parametrize(
+    "override", ["from project.local import *", "from project.local import K", "import project.local"]
+)
+def test_a_constant_that_the_imported_code_itself_changes_is_no_edit(project, override):
+    statement = "K = 0.5" if "from" in override else "import sys\nrules = sys.modules['project.rules']\nrules.K = 0.5"
+    (project.folder / "src/project/local.py").write_text(statement)
+    (project.folder / RULES).write_text(f"K = 1.0\n{override}\ndef centre(rows): return K * rows[0]")
+    run_study("kept")
+    lines = (project.folder / "kept/runs.jsonl").read_text()
+    run_study("kept")
+    sys.modules.pop("project.local")
+    assert (project.folder / "kept/runs.jsonl").read_text() == lines
+
+
 def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(project, capsys):
     options = {"data": "synthetic:rows=9", "ranks": 3, "topology": "complete", "rounds": 2, "screen": "mine.py:screen"}
-    runs = [(("mine", "", ""), options)]
+    runs, later_runs = ([(("mine", "", ""), options | {"seed": seed})] for seed in (0, 1))
+    later_errors = run_board(later_runs, project.folder / "board", 1)
     errors = run_board(runs, project.folder / "board", 1)
     runs_file = project.folder / "board/runs.jsonl"
     runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
@@ -117,6 +132,7 @@ def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(projec
     project.edit(RULES, 1)
     restart_interpreter()
     assert run_board(runs, project.folder / "board", 1) != errors
+    assert run_board(later_runs, project.folder / "board", 1) != later_errors
 
 
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
@@ -199,7 +215,13 @@ def test_a_run_whose_data_are_replaced_and_put_back_is_computed_again(project, m
 
 @pytest.mark.parametrize(
     ("name", "out", "code"),
-    [("study.log", "kept", 0), ("log.txt", "kept", 0), ("notes.md", "sites", 0), ("a.csv", "kept", 2)],
+    [
+        ("study.log", "kept", 0),
+        ("log.txt", "kept", 0),
+        ("log", "kept", 0),
+        ("notes.md", "sites", 0),
+        ("a.csv", "kept", 2),
+    ],
 )
 def test_only_the_data_in_a_folder_must_stay_unchanged(project, name, out, code):
     (project.folder / "sites").mkdir()
