@@ -60,8 +60,8 @@ STEPS = (
     ),
     Step(
         "4-screened",
-        {"screen": "auto", "rounds": 500},
-        "Against that attack, with screened gossip and five times the rounds",
+        {"screen": "auto", "rounds": 1000},
+        "Against that attack, with screened gossip and ten times the rounds",
         3,
     ),
     Step(
