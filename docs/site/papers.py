@@ -128,10 +128,13 @@ def list_rows() -> Iterator[tuple[str, str, str, str]]:
 def write_other_names() -> str:
     """Return the section with the table of aliases."""
     rows = []
+    last_difference = ""
     for alias in ALIASES:
         kind = "loss" if alias.kind == "task" else alias.kind
         screen = f" with `{alias.screen}`" if alias.screen else ""
-        rows.append(f"|{', '.join(alias.names.split())}|{kind}|`{alias.component}`{screen}|{alias.difference}|")
+        difference = "See above." if last_difference and alias.difference == last_difference else alias.difference
+        last_difference = alias.difference
+        rows.append(f"|{', '.join(alias.names.split())}|{kind}|`{alias.component}`{screen}|{difference}|")
     absent = ", ".join(name for alias in MISSING_COMPONENTS for name in alias.names.split())
     return OTHER_NAMES.format(rows="\n".join(rows), absent=fill(absent, 119))
 
