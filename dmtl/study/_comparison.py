@@ -268,7 +268,7 @@ def _describe_screening(runs: Sequence[Planned]) -> Iterator[Note]:
         screens = dict.fromkeys(_state_budget(run.taken, smallest) for run in selected_runs)
         yield Note(
             f"Cells differ in the budget of their screens: {_describe_values(budgets, other_labels)}. To make them "
-            f"equal, state one for all by adding it to the values of --over, as in {' and '.join(screens)}."
+            f"equal, state one for all by setting it in the values of --over, as in {' and '.join(screens)}."
         )
     selected_runs, other_labels = select_runs(_has_more_copies)
     if selected_runs:
@@ -442,7 +442,7 @@ def _advise_common_step(runs: Sequence[Planned]) -> str:
     smallest = min((step for _, step in steps), key=float)
     methods = dict.fromkeys(f"{run.taken[_RUN_OWNER]['algorithm']}:step_size={smallest}" for run, _ in steps)
     option = "the values of --over" if len(methods) > 1 else "--algorithm"
-    return f"To make them equal, state one for all by adding it to {option}, as in {' and '.join(methods)}."
+    return f"To make them equal, state one for all by setting it in {option}, as in {' and '.join(methods)}."
 
 
 def _identify_rivals(run: Planned) -> Hashable:

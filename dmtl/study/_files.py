@@ -46,6 +46,8 @@ class FirstFiles:
 
     data: dict[str, dict[str, bytes]] = field(default_factory=dict)
     """For each file, folder or pattern that a run reads anew, the digests of its files."""
+    tables: dict[str, set[Path]] = field(default_factory=dict)
+    """For each of these paths, the first result of ``_list_tables``."""
     code: dict[str, bytes] = field(default_factory=dict)
     """The content of each file of the user's code."""
     code_digests: dict[frozenset[str], tuple[bytes, str]] = field(default_factory=dict)
@@ -54,7 +56,9 @@ class FirstFiles:
     def watch(self, path: str) -> dict[str, bytes]:
         """Return the first digests of the files of a path. Raise ConfigError if one that runs read has changed."""
         digests = _hash_each_file(path)
-        for file in _list_changed_data(path, self.data.setdefault(path, digests), digests):
+        if path not in self.data:
+            self.data[path], self.tables[path] = digests, _list_tables(path)
+        for file in self._list_changed_data(path, self.data[path], digests):
             raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
         return self.data[path]
 
@@ -67,7 +71,7 @@ class FirstFiles:
         versions = self._check()
         result = run(key, raw_config)
         later_versions = self._check()  # A file may have been replaced and put back.
-        if any(_list_changed_data(path, versions[path], later_versions[path]) for path in self.data):
+        if any(self._list_changed_data(path, versions[path], later_versions[path]) for path in self.data):
             result = run(key, raw_config)
             self._check()
         return result
@@ -80,6 +84,15 @@ class FirstFiles:
                 "the interpreter, and start the study again; the runs that are done stay."
             )
         return {path: {file: _get_version(file) for file in self.watch(path)} for path in self.data}
+
+    def _list_changed_data(self, path: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+        """Return the files of a path that differ, except those beside the data in a folder, such as logs."""
+        files = sorted({file for file, _ in before.items() ^ after.items()})
+        if not (files and isdir(expanduser(path))):
+            return files
+        if (first_tables := self.tables.get(path)) and (tables := _list_tables(path)):
+            return [file for file in files if Path(file) in first_tables or Path(file) in tables]
+        return [file for file in files if not (_NO_DATA.search(file) or _is_log(file))]
 
 
 _FIRST_FILES: ContextVar[FirstFiles] = ContextVar("first_files")
@@ -165,20 +178,19 @@ def _hash_each_file(path: str) -> dict[str, bytes]:
     return {file: _hash_file(file) for file in files}
 
 
-def _list_changed_data(path: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
-    """Return the files of a path that differ, except those beside the data in a folder, such as logs and results."""
-    files = sorted({file for file, _ in before.items() ^ after.items()})
-    if not (files and isdir(folder := expanduser(path))):
-        return files
-    from dmtl.data.tables._folders import list_folder  # Other studies need not load the readers.
+def _list_tables(path: str) -> set[Path]:
+    """Return the files that are read from a folder of tables, and none if a path may be read in any other way."""
+    if not isdir(path := expanduser(path)):
+        return set()
+    from dmtl.data._images.layouts import find_reader  # Other studies need not load the readers.
+    from dmtl.data.tables._folders import list_folder
+    from dmtl.data.tables._har import is_har_folder
     from dmtl.data.tables.table import ReadOptions
 
     with suppress(ConfigError, OSError):
-        if tables := {table.path for table in list_folder(Path(folder), ReadOptions())[0]}:
-            suffixes = {table.suffix for table in tables}
-            deleted_tables = {file for file in files if Path(file).suffix in suffixes and not isfile(file)}
-            return [file for file in files if Path(file) in tables or file in deleted_tables]
-    return [file for file in files if not (_NO_DATA.search(file) or _is_log(file))]
+        if not (is_har_folder(folder := Path(path)) or find_reader(folder)):
+            return {table.path for table in list_folder(folder, ReadOptions())[0]}
+    return set()
 
 
 def _is_log(file: str) -> bool:

@@ -96,20 +96,36 @@ def find_other_constant(sources: Mapping[str, bytes]) -> str:
     for file, source in sources.items():
         with suppress(SyntaxError, ValueError):  # The run reports the error in the file.
             trees[file] = ast.parse(source)
-    nodes = [node for tree in trees.values() for node in ast.walk(tree)]
-    attributes = [node.attr for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
+    stores = _count_stores(trees)
     for module in [*sys.modules.values()]:
         file = str(module.__spec__.origin) if type(module) is ModuleType and module.__spec__ else ""
         if file not in trees or (file in RUN_SOURCES and not _is_imported(Path(file).stem, sources)):
             continue
-        nodes = [*ast.walk(trees[file])]
-        stores = Counter(node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
-        stores.update([*attributes, *(node.asname or node.name for node in nodes if isinstance(node, ast.alias))])
-        for name, node, value in () if "*" in stores else _pair_constants(trees[file].body, vars(module), stores):
+        for name, node, value in _pair_constants(trees[file].body, vars(module), stores[file]):
             with suppress(ValueError, TypeError):  # The expression is no literal.
                 if type(value) in (bool, int, float, str) and value != ast.literal_eval(node):
                     return f"{name} is {value!r} in this interpreter, and {ast.unparse(node)} in {file}"
     return ""
+
+
+def _count_stores(trees: Mapping[str, ast.Module]) -> dict[str, Counter[str]]:
+    """Return for each file the number of places in all files that can set a name in its module or its classes."""
+    stores = {file: Counter[str]() for file in trees}
+    owners = {"cls", "__class__", "type(self)", *(Path(file).stem for file in trees)}
+    attributes = []
+    for file, tree in trees.items():
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+                stores[file][node.id] += 1
+            elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
+                attributes.append((ast.unparse(node.value).rpartition(".")[2], node.attr))
+            elif isinstance(node, ast.alias):
+                stores[file][node.asname or node.name] += 1
+            if isinstance(node, ast.alias | ast.ClassDef):
+                owners.add(getattr(node, "asname", None) or node.name.rpartition(".")[2])
+    changed_names = Counter(name for owner, name in attributes if owner in owners)
+    all_stores = sum(stores.values(), Counter[str]())  # An import of * can bring a name from any other file.
+    return {file: (all_stores if "*" in names else names) + changed_names for file, names in stores.items()}
 
 
 def _pair_constants(
