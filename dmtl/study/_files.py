@@ -47,7 +47,7 @@ class FirstFiles:
     data: dict[str, dict[str, bytes]] = field(default_factory=dict)
     """For each file, folder or pattern that a run reads anew, the digests of its files."""
     tables: dict[str, set[Path]] = field(default_factory=dict)
-    """For each of these paths, the first result of ``_list_tables``."""
+    """For each path of a built-in source of data, the tables that it first read from a folder, if any."""
     code: dict[str, bytes] = field(default_factory=dict)
     """The content of each file of the user's code."""
     code_digests: dict[frozenset[str], tuple[bytes, str]] = field(default_factory=dict)
@@ -56,9 +56,7 @@ class FirstFiles:
     def watch(self, path: str) -> dict[str, bytes]:
         """Return the first digests of the files of a path. Raise ConfigError if one that runs read has changed."""
         digests = _hash_each_file(path)
-        if path not in self.data:
-            self.data[path], self.tables[path] = digests, _list_tables(path)
-        for file in self._list_changed_data(path, self.data[path], digests):
+        for file in self._list_changed_data(path, self.data.setdefault(path, digests), digests):
             raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
         return self.data[path]
 
@@ -126,7 +124,10 @@ def hash_files(settings: Mapping[str, Any]) -> tuple[bytes, str]:
         # Any setting of the user's own component may be a path; a value without a key is that of the first setting.
         paths = [value for name, value in spec.items() if name in ("", "path") or is_import_path(spec["name"])]
         is_own = is_import_path(spec["name"])
-        digests += [_hash_path(path, first_files, is_own) for path in paths if path and isinstance(path, str)]
+        for path in (path for path in paths if path and isinstance(path, str)):
+            digests.append(_hash_path(path, first_files, is_own))
+            if key == "data" and not is_own and path not in first_files.tables:
+                first_files.tables[path] = _list_tables(path, may_read_images=spec["name"] != "file")
     if settings.get("start_from"):
         digests.append(_hash_path(settings["start_from"], first_files, may_grow=False))
     names = (name for text in _iterate_strings(settings) for name in _IMPORT_PATH.findall(text))
@@ -178,7 +179,7 @@ def _hash_each_file(path: str) -> dict[str, bytes]:
     return {file: _hash_file(file) for file in files}
 
 
-def _list_tables(path: str) -> set[Path]:
+def _list_tables(path: str, may_read_images: bool = False) -> set[Path]:
     """Return the files that are read from a folder of tables, and none if a path may be read in any other way."""
     if not isdir(path := expanduser(path)):
         return set()
@@ -188,7 +189,7 @@ def _list_tables(path: str) -> set[Path]:
     from dmtl.data.tables.table import ReadOptions
 
     with suppress(ConfigError, OSError):
-        if not (is_har_folder(folder := Path(path)) or find_reader(folder)):
+        if not (is_har_folder(folder := Path(path)) or (may_read_images and find_reader(folder))):
             return {table.path for table in list_folder(folder, ReadOptions())[0]}
     return set()
 

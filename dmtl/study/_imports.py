@@ -111,21 +111,17 @@ def find_other_constant(sources: Mapping[str, bytes]) -> str:
 def _count_stores(trees: Mapping[str, ast.Module]) -> dict[str, Counter[str]]:
     """Return for each file the number of places in all files that can set a name in its module or its classes."""
     stores = {file: Counter[str]() for file in trees}
-    owners = {"cls", "__class__", "type(self)", *(Path(file).stem for file in trees)}
-    attributes = []
+    attributes = Counter[str]()
     for file, tree in trees.items():
         for node in ast.walk(tree):
             if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
                 stores[file][node.id] += 1
             elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
-                attributes.append((ast.unparse(node.value).rpartition(".")[2], node.attr))
+                attributes[node.attr] += ast.unparse(node.value) != "self"
             elif isinstance(node, ast.alias):
                 stores[file][node.asname or node.name] += 1
-            if isinstance(node, ast.alias | ast.ClassDef):
-                owners.add(getattr(node, "asname", None) or node.name.rpartition(".")[2])
-    changed_names = Counter(name for owner, name in attributes if owner in owners)
     all_stores = sum(stores.values(), Counter[str]())  # An import of * can bring a name from any other file.
-    return {file: (all_stores if "*" in names else names) + changed_names for file, names in stores.items()}
+    return {file: (all_stores if "*" in names else names) + attributes for file, names in stores.items()}
 
 
 def _pair_constants(
@@ -142,6 +138,9 @@ def _pair_constants(
         elif isinstance(node, ast.FunctionDef) and isinstance(member, FunctionType) and not node.decorator_list:
             for default, value in zip(node.args.defaults, member.__defaults__ or (), strict=False):
                 yield f"a default of {node.name}", default, value
+            for argument, keyword_default in zip(node.args.kwonlyargs, node.args.kw_defaults, strict=True):
+                if keyword_default:
+                    yield f"a default of {node.name}", keyword_default, (member.__kwdefaults__ or {}).get(argument.arg)
 
 
 def _is_imported(name: str, sources: Mapping[str, bytes]) -> bool:

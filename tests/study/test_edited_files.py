@@ -9,7 +9,7 @@ import pytest
 
 import dmtl
 from dmtl.cli.leaderboard import run_board
-from dmtl.study._files import IMPORTS_SUFFIX, FirstFiles
+from dmtl.study._files import IMPORTS_SUFFIX, hash_files, keep_first_files
 from dmtl.study._imports import follow_imports
 from dmtl.study.runs import read_stored_runs
 from tests.support import commands
@@ -90,6 +90,7 @@ def test_a_module_that_the_user_has_imported_keeps_its_state(project):
     [
         "K = {}\ndef centre(rows): return K * rows[0]",
         "def centre(rows, k={}): return k * rows[0]",
+        "def centre(rows, *, k={}): return k * rows[0]",
         "class Rule:\n    k: float = {}\ndef centre(rows): return Rule.k * rows[0]",
         "from math import *\nK = {}\ndef centre(rows): return K * rows[0]",
         "K = {}\nclass Rule:\n    def __init__(self): self.K = K\ndef centre(rows): return Rule().K * rows[0]",
@@ -119,10 +120,10 @@ def test_a_constant_that_the_imported_code_itself_changes_is_no_edit(project, ov
     assert (project.folder / "kept/runs.jsonl").read_text() == lines
 
 
-@pytest.mark.parametrize("owner", ["Rule", "type(self)", "self.__class__"])
+@pytest.mark.parametrize("owner", ["Rule", "type(self)", "owner"])
 def test_a_counter_in_a_class_is_no_edit(project, owner):
-    rule = f"class Rule:\n    calls = 0\n    def __init__(self): {owner}.calls += 1\n"
-    (project.folder / RULES).write_text(f"{rule}Rule()\ndef centre(rows): return rows[0]")
+    rule = f"class Rule:\n    calls = 0\n    def __init__(self, owner): {owner}.calls += 1\n"
+    (project.folder / RULES).write_text(f"{rule}Rule(Rule)\ndef centre(rows): return rows[0]")
     run_study("kept")
     lines = (project.folder / "kept/runs.jsonl").read_text()
     run_study("kept")
@@ -245,26 +246,29 @@ def test_only_the_data_in_a_folder_must_stay_unchanged(project, name, out, code)
 
 
 @pytest.mark.parametrize(
-    ("names", "deleted_name", "is_read"),
+    ("source", "names", "is_read"),
     [
-        (["a.csv", "notes.txt"], "a.csv", True),
-        (["a.csv", "results/old.csv"], "results/old.csv", False),
-        (["features.txt", "train/subject_train.txt", "train/X_train.txt"], "train/X_train.txt", True),
-        (["other.csv", "MNIST/raw/train-images-idx3-ubyte", "MNIST/raw/t10k"], "MNIST/raw/t10k", True),
+        ("file", ["a.csv", "notes.txt"], True),
+        ("file", ["results/old.csv", "a.csv"], False),
+        ("file", ["train/X_train.txt", "train/subject_train.txt", "features.txt"], True),
+        ("images", ["MNIST/raw/labels", "MNIST/raw/train-images-idx3-ubyte", "a.csv"], True),
+        ("file", ["notes.txt", "MNIST/raw/train-images-idx3-ubyte", "a.csv"], False),
+        ("start_from", ["host.tar", "convergence.csv"], True),
     ],
 )
-def test_a_folder_is_watched_as_it_was_first_read(tmp_path, names, deleted_name, is_read):
+def test_a_folder_is_watched_as_it_was_first_read(tmp_path, source, names, is_read):
     for name in names:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text("x,y\n1,2\n")
-    first_files = FirstFiles()
-    digests = first_files.watch(str(tmp_path))
-    (tmp_path / deleted_name).unlink()
-    if is_read:
-        with pytest.raises(dmtl.ConfigError, match=f"{deleted_name} has changed while"):
-            first_files.watch(str(tmp_path))
-    else:
-        assert first_files.watch(str(tmp_path)) == digests
+    settings = {source: str(tmp_path)} if source == "start_from" else {"data": {"name": source, "path": str(tmp_path)}}
+    with keep_first_files():
+        digests = hash_files(settings)
+        (tmp_path / names[0]).unlink()
+        if is_read:
+            with pytest.raises(dmtl.ConfigError, match=f"{names[0]} has changed while"):
+                hash_files(settings)
+        else:
+            assert hash_files(settings) == digests
 
 
 def test_a_passing_error_is_tried_again_also_by_a_part_and_a_refusal_is_not(project):
