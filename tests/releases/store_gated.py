@@ -115,7 +115,7 @@ RUNS = {
 STUDIES = {
     "false-scales": Case("TRUE_SCALES", 19, f"{ATTACKED} {STEP} --screen median --rounds 5 --over attack=alie,ipm"),
     "screened-step": Case("SINGLE_RUN_CELLS", 19, SCREENS),
-    "unlimited-rho": Case("LIMITED_RHO", 19, UNSCALED),
+    "unlimited-rho": Case("LIMITED_RHO", 19, UNSCALED.replace(DRAWN, TABLE)),
     "own-steps": Case("COMMON_STEPS", 18, SCREENS),
     "fixed-rho": Case("CHOSEN_RHO", 18, UNSCALED),
     "wide-rows": Case(
@@ -169,6 +169,7 @@ def draw_table(name: str) -> pd.DataFrame:
     y = table.a - table.b / 2 + site / 4 + rng.normal(size=len(site)) / 4
     changes = {
         "steep-column": {"a": table.a + 300 * (table.index < 2)},
+        "unlimited-rho": {"d": table.d * 10},
         "lists-in-text": {"d": [str([*range(number % 3, number % 3 + 8)]) for number in row]},
         "no-clusters": {"y": (np.argmax(table / [1, 2, 3, 4], axis=1) + site % 2) % 4},
         "rare-events": {"y": 1 * (site < 2) * (row == site)},
