@@ -98,8 +98,13 @@ def advise(setting: str, value: Value = None, phrase: str = "{}") -> str:
 
 
 def to_stored_text(text: str) -> StoredText:
-    """Return a message in a form that can be stored, which does not depend on the entry point."""
-    return tuple(filter(None, text.parts)) if isinstance(text, _Advising) else text
+    """Return a message in a form that can be stored, which does not depend on the entry point.
+
+    Its strings are plain ones, since msgspec refuses subclasses of ``str``, such as tagged sentences.
+    """
+    if not isinstance(text, _Advising):
+        return str(text)
+    return tuple(part if isinstance(part, Advice) else str(part) for part in text.parts if part)
 
 
 def format_stored_text(text: StoredText) -> str:

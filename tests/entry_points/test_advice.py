@@ -6,12 +6,21 @@ import re
 import shlex
 from contextlib import nullcontext
 
+import msgspec
 import numpy as np
 import pandas as pd
 import pytest
 
 import dmtl
-from dmtl._inputs.advice import format_stored_text, use_command_line, use_entry_point
+from dmtl._inputs.advice import (
+    StoredText,
+    advise,
+    format_stored_text,
+    to_stored_text,
+    use_command_line,
+    use_entry_point,
+)
+from dmtl._inputs.kinds import add_reason
 from dmtl.cli.main import cli
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -128,3 +137,20 @@ def test_no_setting_is_advised_that_the_entry_point_lacks():
 def test_a_column_given_as_weights_of_the_graph_leads_to_the_weights_of_rows():
     with pytest.raises(dmtl.ConfigError, match='give row_weights="w"'):
         by_keywords(clinics(), "weights='w'")
+
+
+def test_a_tagged_sentence_is_stored_alone_and_beside_advice():
+    tagged = add_reason("The screen is median", "a rank is Byzantine")
+    for text in (tagged, tagged + advise("seed", 3, " Give {}."), advise("seed", 3, "Give {}. ") + tagged):
+        stored = msgspec.json.decode(msgspec.json.encode(to_stored_text(text)), type=StoredText)
+        assert format_stored_text(stored) == text
+
+
+@pytest.mark.parametrize("options", [{"byzantine": 1}, {"algorithm": "laplacian", "screen": "median"}])
+def test_a_fit_with_tagged_notes_is_stored_and_pickled(options, tmp_path):
+    table = clinics().assign(site=np.repeat(list("abcdef"), 8))
+    fitted = dmtl.fit(table, target="y", task="site", folds=0, rounds=20, out=tmp_path / "model", **options)
+    notes = fitted.summary().notes
+    assert notes == dmtl.load(tmp_path / "model").summary().notes
+    assert notes == pickle.loads(pickle.dumps(fitted)).summary().notes
+    assert fitted.summary().to_dict()["notes"] == list(notes)
