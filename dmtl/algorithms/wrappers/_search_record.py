@@ -29,15 +29,19 @@ def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
 
     The list is empty if the rank does not tune, or has not chosen yet.
     """
-    from dmtl.algorithms.wrappers.tuned import Tuned  # Every run reads ``Search``, but few runs tune.
+    from dmtl.algorithms.wrappers.regrouped import Regrouped  # Every run reads ``Search``, but few runs tune.
+    from dmtl.algorithms.wrappers.tuned import Tuned
     from dmtl.algorithms.wrappers.voted import Voted
 
     method: Any = algorithm
     while not isinstance(method, Tuned):
-        if not (hasattr(method, "inner") and hasattr(state, "inner")):
+        if isinstance(method, Regrouped):  # It wraps the state only after a rank has died.
+            method, state = method._get_reported_attempt(state)
+        elif hasattr(method, "inner") and hasattr(state, "inner"):
+            method = method.inner
+            state = state.inner
+        else:
             return []
-        method = method.inner
-        state = state.inner
     if not hasattr(state, "stage") or state.stage < len(state.losses):
         return []
     losses = iter(np.exp(state.scores) if isinstance(method, Voted) else state.losses)
