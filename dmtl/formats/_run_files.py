@@ -40,7 +40,6 @@ __all__ = [
     "ChosenFiles",
     "choose_files",
     "compute_start_key",
-    "find_start_keys",
     "format_loss_marker_name",
     "list_writers",
 ]
@@ -132,15 +131,6 @@ def compute_start_key(event: Mapping[str, Any]) -> StartKey:
         return _Start("start").sort_key
 
 
-def find_start_keys(path: Path, file_rank: int, rounds: Mapping[int, int]) -> dict[int, StartKey]:
-    """Return the key of each rank's last start in a file of events that can have led to its round in ``rounds``."""
-    keys = dict.fromkeys(rounds, _Start("start").sort_key)
-    for start in _read_starts(path, file_rank):
-        if start.resumed is None or start.resumed < rounds.get(start.rank, 0):
-            keys[start.rank] = start.sort_key
-    return keys
-
-
 def format_loss_marker_name(run: int) -> str:
     """Return the name of the empty file which marks that the run with this number has lost a rank."""
     return f".lost.{run}"
@@ -171,8 +161,10 @@ class ChosenFiles:
 
     def __init__(self, folder: Path, paths: list[Path], run: _Run, other_events: list[Path]) -> None:
         self.folder = folder
-        self.events = {file.path: file.rank for file in sorted(run.files, key=lambda file: (file.rank < 0, file.path))}
-        """The rank of each file of events, which is -1 for a file with all ranks of a host."""
+        files = sorted(run.files, key=lambda file: (file.rank < 0, (file.first or run.first).sort_key[:2], file.path))
+        self.events = {file.path: file.rank for file in files}
+        """The rank of each file of events, which is -1 for a file with all ranks of a host. Earlier starts come first.
+        """
         self.other_events = other_events
         """The files of events that belong to other runs."""
         self.fit_records = [path for path in paths if path.match("fit-*.json")]

@@ -405,7 +405,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
     for rank, events in logs:
         if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
             continue
-        # A resumed run neither scores learning alone nor chooses its solver again.
+        # A resumed run does not choose its solver again, and only a stream scores learning alone again.
         first = events[0]
         starts[rank] = msgspec.structs.replace(start, alone=start.alone or first.alone, slow_twin=first.slow_twin)
         last_round = max(last_round, *(event.round or 0 for event in events))
@@ -413,7 +413,8 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
             ranks_without_screening.add(rank)
         if end := next((event for event in reversed(events) if event.event == "end"), None):
             # The measurements of an 'end' event do not cover the rounds that a later start has added.
-            ends[rank] = end if events[-1] is end else Event("end")
+            is_current = next(event for event in reversed(events) if event.event in ("start", "end")) is end
+            ends[rank] = end if is_current else Event("end")
         if start.byzantine:
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())

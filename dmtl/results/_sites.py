@@ -18,7 +18,7 @@ from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.formats._reading import UnreadableError
 from dmtl.formats._run_files import choose_files
-from dmtl.results.files import Log, read_events, read_logs, read_rank_logs
+from dmtl.results.files import Log, parse_event, read_events, read_logs, read_rank_logs
 
 __all__ = [
     "Gap",
@@ -140,9 +140,14 @@ def has_died(folder: Path, rank: int) -> bool:
 def has_ended(folder: Path, ranks: Iterable[int]) -> bool:
     """Return whether all these ranks have written their final states and models since they last started."""
     logs = read_rank_logs(folder)
-    return all(
-        rank in logs and any(event["event"] == "end" for event in _read_since_last_start(logs[rank])) for rank in ranks
-    )
+    return all(rank in logs and find_end_event(logs[rank]) for rank in ranks)
+
+
+def find_end_event(log: Log) -> dict[str, Any]:
+    """Return the 'end' event of a rank's latest start, or an empty dictionary if its log has none."""
+    events = (parse_event(line) for line in reversed(log.lines) if _EDGE_EVENTS.search(line))
+    last_event = next((event for event in events if event and event["event"] in ("start", "end")), {})
+    return last_event if last_event.get("event") == "end" else {}
 
 
 def describe_sites(sites: Mapping[int, Site], byzantine: Collection[int] = ()) -> list[str]:

@@ -5,6 +5,7 @@ An evaluation is the 'round' event in which a rank logs its loss and metrics. Ev
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf, isfinite
 from pathlib import Path
@@ -12,7 +13,6 @@ from shlex import quote
 from statistics import fmean
 from typing import Any, NamedTuple
 
-from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._planner.rank_order import has_former_order
 from dmtl.experiment._privacy_budget import has_epsilon
@@ -27,7 +27,7 @@ from dmtl.experiment.termination import (
     measure_change,
 )
 from dmtl.formats._reading import UnreadableError, skip_if_incomplete
-from dmtl.formats._run_files import MAX_EVENT_FILE_BYTES, choose_files, find_start_keys
+from dmtl.formats._run_files import choose_files
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network, advise_on_strength
@@ -46,18 +46,17 @@ from dmtl.results._metric import (
 )
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._ranking import read_ranking, select_deciding_aucs
-from dmtl.results._sites import has_ended, list_site_warnings
+from dmtl.results._sites import find_end_event, has_ended, list_site_warnings
 from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting, name_online_unit
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
-from dmtl.results.files import has_recorded_weakness, parse_event, parse_line_rank, read_first_start, read_settings
+from dmtl.results.files import Log, has_recorded_weakness, parse_event, read_first_start, read_rank_logs, read_settings
 from dmtl.results.report.formatting import format_number, name_metric
 from dmtl.results.report.metrics import TEST_SETTINGS, describe_loss_rise, get_test_setting
 from dmtl.results.report.reader import choose_baseline_metrics, read_baseline_metrics, read_final_models
 
 __all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
 
-MAX_SEARCHED_BYTES = 2**24
-"""The number of bytes at either end of an event file that are searched for evaluations. It covers some 20,000 ranks."""
+_EVALUATION = re.compile(rb'"event": "round"(?:, "round": (\d{1,18}))?')
 MAX_FOLDERS = 100
 """The largest number of sibling folders that are searched for a run in which each rank learns alone."""
 
@@ -135,11 +134,12 @@ def read_ending(
     whether the method lowers the training loss; only then can the course of the loss cause a warning.
     """
     config = read_settings(folder)
-    absent_ranks = find_absent_ranks(folder)
+    logs = _read_available_logs(folder)
+    absent_ranks = find_absent_ranks(folder, logs or None)  # Unreadable files raise an error, and are not absent.
     unfinished_ranks = _find_unfinished_ranks(folder, ranks).union(absent_ranks)
-    first_evaluations, last_evaluations = (
-        _read_honest_evaluations(folder, ranks, {*byzantine, *unfinished_ranks}, is_final) for is_final in (False, True)
-    )
+    honest_logs = {rank: log for rank, log in logs.items() if rank not in byzantine and rank not in unfinished_ranks}
+    first_evaluations = _read_first_evaluations(honest_logs)
+    last_evaluations = _read_last_evaluations(honest_logs)
     for rank in first_evaluations.keys() & last_evaluations.keys():
         last_evaluation = last_evaluations[rank]
         first_evaluations[rank]["alone"] = choose_baseline_metrics(
@@ -148,9 +148,7 @@ def read_ending(
     # A method that has stopped early by itself reports how close it came to convergence.
     has_run_all_rounds = any(event.get("round") == config.get("rounds") for event in last_evaluations.values())
     earlier_evaluations = (
-        _read_honest_evaluations(folder, ranks, byzantine, True, last_third or 2 * config["rounds"] // 3)
-        if has_run_all_rounds
-        else {}
+        _read_last_evaluations(honest_logs, last_third or 2 * config["rounds"] // 3) if has_run_all_rounds else {}
     )
     earlier_round = max(
         (event["round"] for event in earlier_evaluations.values() if isinstance(event.get("round"), int)), default=0
@@ -442,7 +440,10 @@ def _describe_mean_error(
         return f"{text}, each alone: {run_errors}", False
     text += f": {run_errors}"
     for folder in sorted(baseline_folders, key=lambda path: suggest_fairer_baseline(read_settings(path), config)):
-        last_evaluations = _read_honest_evaluations(folder, ranks, {*byzantine, *unfinished_ranks}, final=True)
+        logs = _read_available_logs(folder)
+        last_evaluations = _read_last_evaluations(
+            {rank: log for rank, log in logs.items() if rank not in byzantine and rank not in unfinished_ranks}
+        )
         baseline_errors = _collect_errors(last_evaluations)
         if (baseline_errors.metric, len(baseline_errors.values)) == (
             run_errors.metric,
@@ -488,59 +489,37 @@ def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])
 
 
-def _read_honest_evaluations(
-    folder: Path, ranks: int, byzantine: Collection[int], final: bool, max_round: float = inf
-) -> dict[int, dict[str, Any]]:
-    """Return one evaluation of each honest rank, or an empty dictionary if the files cannot be read.
-
-    If ``final`` is true, this is the rank's last evaluation up to round ``max_round``, and otherwise that of round 0.
-    """
-    candidates: list[tuple[tuple[float, ...], int, dict[str, Any]]] = []
+def _read_available_logs(folder: Path) -> dict[int, Log]:
+    """Return the log of each rank, or an empty dictionary if the files cannot be read."""
     try:
-        files = choose_files(folder).events
-        by_file = {path: _read_evaluations(path, rank, ranks, final, max_round) for path, rank in files.items()}
-        # A rank that has resumed on another host has evaluations in several files. Only then are whole files searched.
-        has_moved = sum(map(len, by_file.values())) > len({rank for events in by_file.values() for rank in events})
-        for path, events in by_file.items():
-            rounds = {rank: event.get("round") or 0 for rank, event in events.items()}
-            keys = find_start_keys(path, files[path], rounds) if has_moved else {}
-            candidates += [(keys.get(rank, ()), rank, events[rank]) for rank in events if final or not rounds[rank]]
+        return read_rank_logs(folder)
     except (OSError, ResultsError):
         return {}
-    evaluations = {rank: event for _, rank, event in sorted(candidates, key=lambda candidate: candidate[0])}
-    return {rank: event for rank, event in sorted(evaluations.items()) if rank not in byzantine}
 
 
-def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, max_round: float) -> dict[int, dict[str, Any]]:
-    """Return the first evaluation of each rank in an event file, or the last one up to ``max_round`` if ``final``.
+def _find_evaluation(lines: Iterable[bytes], max_round: float = inf) -> dict[str, Any]:
+    """Return the first of the evaluations in these lines that is not after ``max_round``, or an empty dictionary."""
+    matches = filter(None, map(_EVALUATION.search, lines))
+    events = (parse_event(match.string) for match in matches if int(match[1] or 0) <= max_round)  # Parsing is slow.
+    return next((event for event in events if event and event["event"] == "round" and event["round"] <= max_round), {})
 
-    ``rank`` is the rank that wrote the file, or -1 for the file of a host. A first evaluation includes, under the key
-    'alone', the baseline from the rank's 'start' event. A last one has 'alone' and 'test_ranking' of its 'end' event.
-    """
-    with open_regular(path, MAX_EVENT_FILE_BYTES) as file:
-        file.seek(max(0, file.seek(0, 2) - MAX_SEARCHED_BYTES) if final else 0)
-        lines = file.read(MAX_SEARCHED_BYTES).split(b"\n")
-    evaluations: dict[int, dict[str, Any]] = {}
-    baselines = {}
-    rankings: dict[int, Any] = {}
-    for line in reversed(lines) if final else lines:
-        if len(evaluations) == (ranks if rank < 0 else 1):
-            break
-        event_rank = parse_line_rank(line) if rank < 0 else rank
-        if b'"alone": ' in line and (event := parse_event(line)) and event["event"] != "round":
-            baselines[event_rank] = event.get("alone")
-        if final and b'"test_ranking": ' in line and (end := parse_event(line)):
-            rankings.setdefault(event_rank, end.get("test_ranking"))
-        if (
-            event_rank not in evaluations
-            and event_rank >= 0
-            and b'"event": "round"' in line
-            and (event := parse_event(line))
-        ):
-            round = event.get("round")
-            if not (isinstance(round, int) and round > max_round):
-                evaluations[event_rank] = event | {
-                    "alone": baselines.get(event_rank, {}),
-                    "test_ranking": rankings.get(event_rank),
-                }
+
+def _read_first_evaluations(logs: Mapping[int, Log]) -> dict[int, dict[str, Any]]:
+    """Return each rank's evaluation of round 0, with the latest baseline of its 'start' events under 'alone'."""
+    evaluations = {}
+    for rank, log in logs.items():
+        if evaluation := _find_evaluation(log.lines, 0):
+            events = (parse_event(line) for line in reversed(log.lines) if b'"alone": ' in line)
+            start = next((event for event in events if event and event["event"] == "start"), {})
+            evaluations[rank] = evaluation | {"alone": start.get("alone", {})}
+    return evaluations
+
+
+def _read_last_evaluations(logs: Mapping[int, Log], max_round: float = inf) -> dict[int, dict[str, Any]]:
+    """Return each rank's last evaluation up to ``max_round``, with 'alone' and 'test_ranking' of its 'end' event."""
+    evaluations = {}
+    for rank, log in logs.items():
+        if evaluation := _find_evaluation(reversed(log.lines), max_round):
+            end = find_end_event(log)
+            evaluations[rank] = evaluation | {"alone": end.get("alone", {}), "test_ranking": end.get("test_ranking")}
     return evaluations

@@ -186,7 +186,7 @@ def read_rank_logs(folder: Path) -> dict[int, Log]:
 
 
 def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]:
-    """Return each rank's log, in ascending order of rank.
+    """Return each rank's log, in ascending order of rank. Its lines are in the order of the rank's starts.
 
     Ranks that have only lines from before the run last resumed are left out unless ``with_outdated`` is true.
     """
@@ -201,14 +201,24 @@ def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]
             logs[rank].lines.append(line)
     outdated_ranks = () if with_outdated else set(files.outdated_ranks)
     return {
-        rank: log
+        rank: Log(log.source, _sort_by_start(log.lines))
         for rank, log in sorted(logs.items())
         if 0 <= rank < len(logs) + MAX_MISSING_RANKS and rank not in outdated_ranks
     }
 
 
+def _sort_by_start(lines: list[bytes]) -> list[bytes]:
+    """Return a rank's lines in the order in which it wrote them. It may have gone back and forth between hosts."""
+    indices = [index for index, line in enumerate(lines) if b'"event": "start"' in line]
+    if len(indices) < 2:
+        return lines
+    keys = {index: compute_start_key(start) for index in indices if (start := parse_event(lines[index]))}
+    spans = sorted(pairwise([*keys, len(lines)]), key=lambda span: keys[span[0]])
+    return lines[: min(keys, default=len(lines))] + [line for first, end in spans for line in lines[first:end]]
+
+
 def read_first_start(folder: Path, files: ChosenFiles | None = None) -> dict[str, Any]:
-    """Return the first 'start' event in a folder's ``files`` without reading further, or else an empty dictionary."""
+    """Return a 'start' event of the earliest start in a folder's ``files``, or else an empty dictionary."""
     events = (parse_event(line) for path in (files or open_run(folder)).events for line in _read_lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
 
@@ -240,25 +250,35 @@ def count_run_ranks(config: Mapping[str, Any], ranks_with_files: Collection[int]
 
 
 def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
-    """Return the events of a rank, in the order of its starts, and the number of lines that hold no event.
+    """Return the events of a rank, and the number of lines that hold no event.
 
-    A rank that resumes reads no earlier event and counts the seconds from its new start. This function adds the seconds
-    of the earlier starts.
+    A rank that resumes reads no earlier event, and counts the seconds from its new start. This function adds the
+    seconds of the earlier starts, and leaves out the evaluations that a later start has repeated.
     """
     parsed_lines = [parse_event(line) for line in log.lines]
     events = [event for event in parsed_lines if event is not None]
-    # A rank may have resumed on another host, whose file may come first.
     starts = [index for index, event in enumerate(events) if event["event"] == "start"]
     segments = [events[first:end] for first, end in pairwise([0, *starts, len(events)]) if first < end]
-    sorted_segments = sorted(segments, key=lambda segment: compute_start_key(segment[0]))
     all_events = list[dict[str, Any]]()
-    for segment in sorted_segments:
+    for segment in segments:
         earlier_seconds = _find_seconds_before(segment[0], all_events)
+        if rounds := {event["round"] for event in segment if event["event"] == "round"}:
+            all_events = [
+                _undo_personalising(event)
+                for event in all_events
+                if event["event"] != "round" or event["round"] not in rounds
+            ]
         all_events += [
             {**event, "seconds": event["seconds"] + earlier_seconds} if event.get("seconds") else event
             for event in segment
         ]
     return all_events, len(parsed_lines) - len(events)
+
+
+def _undo_personalising(event: dict[str, Any]) -> dict[str, Any]:
+    """Return an event with the test metrics of the method's own model, from which an extended run has gone on."""
+    metrics = {key.removeprefix("method_"): value for key, value in event.items() if key.startswith("method_test_")}
+    return {key: value for key, value in event.items() if not key.startswith("method_test_")} | metrics
 
 
 def _find_seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:

@@ -19,7 +19,7 @@ from dmtl.formats import host_files
 from dmtl.formats._run_files import choose_files, compute_start_key
 from dmtl.formats.host_files import HostFiles, Stamp
 from dmtl.results._resumed_loops import append_continuations
-from dmtl.results.ending import _read_honest_evaluations
+from dmtl.results.ending import _read_last_evaluations
 from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.reader import read_run
 from dmtl.runtime import run_files
@@ -185,7 +185,7 @@ def test_a_run_that_moves_to_hosts_with_slower_clocks_reads_as_one_that_stayed(h
     assert report("moved") == report("stayed")
     assert [state[:6] for state in read_rank_states("moved")] == [state[:6] for state in read_rank_states("stayed")]
     for last_round in (3, 7, 8, 12):
-        assert _read_honest_evaluations(Path("moved"), 3, (), True, last_round)[0]["round"] == last_round
+        assert _read_last_evaluations(read_rank_logs(Path("moved")), last_round)[0]["round"] == last_round
     assert {model.stamp.number for model in choose_files(Path("moved")).models.values()} == {3}
     assert load("moved").predict(ROWS, load("moved").tasks[0]) == load("stayed").predict(ROWS, load("moved").tasks[0])
 
