@@ -424,7 +424,7 @@ def read_saved_settings(folder: Path) -> dict[str, Any]:
 
 
 def check_same_settings(folder: Path, plan: Plan) -> None:
-    """Raise ResultsError unless ``plan`` has the settings of the run in that folder, but for more rounds or time."""
+    """Raise ResultsError unless ``plan`` has the settings of that folder's run, but for its length and evaluations."""
     config = plan.config
     old_config = _add_later_defaults(parse_config(read_saved_settings(folder)))
     if locate_run_folder(config) != folder:
@@ -436,7 +436,7 @@ def check_same_settings(folder: Path, plan: Plan) -> None:
             f"--resume {folder}: that run has {old_config.rounds} rounds, and {config.rounds} were given."
         )
     new_settings, old_settings = (
-        {**select_result_settings(version), "ranks": version.ranks, "rounds": 0, "seconds": 0}
+        {**select_result_settings(version), "ranks": version.ranks, "rounds": 0, "seconds": 0, "eval_every": 0}
         for version in (config, old_config)
     )
     for key in {**old_settings, **new_settings}:
