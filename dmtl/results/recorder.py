@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import StoredText
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, add_brief, find_kind, get_brief
 from dmtl.core.errors import DmtlError
 from dmtl.core.mailbox import load_inbox
@@ -139,16 +140,26 @@ def collect_diagnostics(node: Node, state: NodeState) -> dict[str, Any]:
 
 
 def start_recorders(
-    files: HostFiles, plan: Plan, nodes: Sequence[Node], start_number: int, resumed_round: int | None
+    files: HostFiles,
+    plan: Plan,
+    nodes: Sequence[Node],
+    start_number: int,
+    resumed_round: int | None,
+    notes: Sequence[StoredText] = (),
 ) -> list[Recorder]:
-    """Return a recorder for each node of a process, after writing their 'start' events."""
+    """Return a recorder for each node of a process, after writing their 'start' events. The first has the ``notes``."""
     recorders = [Recorder(files, plan, node, start_number, begin=False) for node in nodes]
-    _write_start_events(recorders, resumed_round)
+    _write_start_events(recorders, resumed_round, notes)
     return recorders
 
 
-def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None) -> None:
-    """Write each recorder's 'start' event and restart its clock. A run in round 0 also scores learning alone."""
+def _write_start_events(
+    recorders: Sequence[Recorder], resumed_round: int | None, fit_notes: Sequence[StoredText] = ()
+) -> None:
+    """Write each recorder's 'start' event and restart its clock.
+
+    A run in round 0 also scores learning alone. So does a resumed stream, which may have been given more rounds.
+    """
     files = recorders[0].files
     plan = recorders[0]._plan
     # ``files.read_events`` adds up the seconds, and ``find_absent_ranks`` compares the numbers of the starts.
@@ -160,7 +171,8 @@ def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None
     common_fields = resume_fields | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = describe_defence(plan)
     nodes = [recorder._node for recorder in recorders]
-    baselines = {} if resumed_round else score_baseline(plan, nodes, partial(_measure_auc, plan))
+    has_baseline = resumed_round and not plan.config.stream
+    baselines = {} if has_baseline else score_baseline(plan, nodes, partial(_measure_auc, plan))
 
     def build_start_event(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
@@ -169,6 +181,7 @@ def _write_start_events(recorders: Sequence[Recorder], resumed_round: int | None
             recorder._describe_rank(plan)
             | notes.get(rank, {})
             | ({"alone": baselines[rank]} if rank in baselines else {})
+            | ({"notes": fit_notes} if fit_notes and recorder is recorders[0] else {})
         )
         return rank, {"event": "start", "format": declared_format.get(), **rank_fields, **common_fields}
 

@@ -14,6 +14,9 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from dmtl._inputs.advice import StoredText
 from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
@@ -380,9 +383,12 @@ class RunFiles(Observer):
         files = self._files = HostFiles(self.folder, self._run_number, mode, self._stamp)
         stack.callback(files.close)
         self._checkpoints = Checkpointer(files, backend.find_common_round, self._plan.run_identity)
-        recorders = backend.together(
-            lambda: start_recorders(files, self._plan, backend.nodes, self._start_number, self._resume_round)
-        )
+
+        def start() -> list[Recorder]:
+            notes = self._notes = self._list_fit_notes() if self._is_fit else ()
+            return start_recorders(files, self._plan, backend.nodes, self._start_number, self._resume_round, notes)
+
+        recorders = backend.together(start)
         self._nodes = backend.nodes
         self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, recorders, strict=True)}
         for rank in self._recorders if self._resume_round is not None else ():
@@ -404,6 +410,16 @@ class RunFiles(Observer):
             raise ResultsError(f"{sites}{error}{advice}") from (error and error.__cause__)
 
         stack.push(close_files)
+
+    def _list_fit_notes(self) -> tuple[StoredText, ...]:
+        """Return the notes of the plan with which a fit began. A resumed plan finds its choices made, and has fewer."""
+        from dmtl.results._model.fit_record import store_notes  # Other runs need not load it.
+
+        start = read_first_start(self.folder, self.resumed_files) if self.resumed_files else {}
+        try:
+            return msgspec.convert(start.get("notes"), tuple[StoredText, ...])
+        except msgspec.ValidationError:
+            return store_notes(self._plan.notes)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Write the evaluation into the log of each node."""
@@ -452,7 +468,7 @@ class RunFiles(Observer):
             from dmtl.results._model.fit_record import write_fit_record  # Other runs need not load these two.
             from dmtl.results._model.validation import collect_fit_results
 
-            self.fit = collect_fit_results(self._plan, self._nodes, states)
+            self.fit = collect_fit_results(self._plan, self._nodes, states, self._notes)
             write_fit_record(self.folder, self._plan.held[0], self.fit.record)
         write_final_results(list(self._recorders.values()), states, influences, self.fit.models if self.fit else None)
 

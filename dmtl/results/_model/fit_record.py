@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
-from dmtl._inputs.advice import StoredText
+from dmtl._inputs.advice import StoredText, to_stored_text
 from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
 from dmtl.formats._reading import skip_if_absent
@@ -35,6 +35,7 @@ __all__ = [
     "pool_scores",
     "read_fit_record",
     "restore_stored_effects",
+    "store_notes",
     "write_fit_record",
 ]
 
@@ -83,6 +84,12 @@ def digest_model(model: Model) -> str:
     """Return a hash of a model's parameters and scale."""
     numbers = np.concatenate([model.models.ravel(), model.mean, model.deviation, [model.facts.level, model.facts.unit]])
     return hashlib.sha256(numbers.astype(np.float64).tobytes()).hexdigest()[:16]
+
+
+def store_notes(sentences: Sequence[str]) -> tuple[StoredText, ...]:
+    """Return sentences in the form in which a record keeps them, each with a full stop."""
+    # The methods of str would return plain text and lose the advice, which each entry point shows in its own syntax.
+    return tuple(to_stored_text(note if note.endswith(".") else note + ".") for note in sentences)
 
 
 def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:

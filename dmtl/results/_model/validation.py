@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 from scipy.special import xlogy
 
-from dmtl._inputs.advice import to_stored_text
+from dmtl._inputs.advice import StoredText
 from dmtl.algorithms._alone import complete_baselines
 from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.core._observations import COUNT_LOSSES
@@ -25,7 +25,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
 from dmtl.results._model._wild_counts import describe_excessive_counts
 from dmtl.results._model.class_scores import score_classes
-from dmtl.results._model.fit_record import FitRecord, TaskRecord, digest_model
+from dmtl.results._model.fit_record import FitRecord, TaskRecord, digest_model, store_notes
 from dmtl.results._model.intervals import compute_conformity_scores
 from dmtl.results._model.model_file import extract_model
 from dmtl.results._model.summary import Score
@@ -58,8 +58,13 @@ class Described(NamedTuple):
     record: FitRecord
 
 
-def collect_fit_results(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Described:
-    """Return the models and the record of a finished run, with cross-validated errors if it has fitted the folds."""
+def collect_fit_results(
+    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], first_notes: Sequence[StoredText] = ()
+) -> Described:
+    """Return the models and the record of a finished run, with cross-validated errors if it has fitted the folds.
+
+    ``first_notes`` are the notes of the plan with which the fit began, and replace those of ``plan``.
+    """
     models = {}
     tasks = {}
     states_by_task: dict[str, NodeState] = {}
@@ -72,10 +77,8 @@ def collect_fit_results(plan: Plan, nodes: Sequence[Node], states: Sequence[Node
             states_by_task[label] = state
             count_warnings += describe_excessive_counts(model, node.task)
     held_out = _predict_folds(plan.algorithm, states_by_task) if isinstance(plan.algorithm, Gossip) else {}
-    # The methods of str would return plain text and lose the advice, which each entry point shows in its own syntax.
-    sentences = (*dict.fromkeys(count_warnings), *plan.pool.notes, *plan.notes)
-    notes = (to_stored_text(note if note.endswith(".") else note + ".") for note in sentences)
-    record = FitRecord(notes=tuple(notes), tasks=tasks)
+    notes = store_notes([*dict.fromkeys(count_warnings), *plan.pool.notes])
+    record = FitRecord(notes=(*notes, *(first_notes or store_notes(plan.notes))), tasks=tasks)
     folds = plan.config.algorithm.get("validation_folds", 0) if held_out else 0
     return Described(models, add_scores(record, held_out, folds, has_counts(plan)) if folds else record)
 

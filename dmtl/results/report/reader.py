@@ -305,6 +305,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         warnings.append(f"{log.source}: the first line of rank {rank} cannot be read; it is left out.")
         return None
     end_event: dict[str, Any] = next((event for event in latest_events if event["event"] == "end"), {})
+    baseline_start = next((events[index] for index in reversed(starts) if "alone" in events[index]), {})
     k = len(start.sources)
     table = _tabulate_evaluations(rows, k)
     seconds = end_event.get("seconds") or (float(table["seconds"][-1]) if "seconds" in table else 0.0)
@@ -325,7 +326,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         ranking=read_ranking(end_event),
         class_scores=_read_class_scores(end_event),
         searches=_read_searches(end_event),
-        alone=choose_baseline_metrics(events[starts[0]], end_event, rows[-1] if rows else {}),
+        alone=choose_baseline_metrics(baseline_start, end_event, rows[-1] if rows else {}),
         is_beyond_guarantee=bool(
             start_event.get("beyond_guarantee")
             or (start_event.get("weakness") and not start_event.get("powerless"))

@@ -364,15 +364,14 @@ def test_auto_learns_alone_again_only_if_its_rows_are_not_those_of_the_baseline(
 
 
 @pytest.mark.parametrize("method", ["auto", "dmtc"])
-def test_a_prolonged_stream_is_not_compared_with_the_baseline_of_its_first_rows(method, tmp_path):
+def test_a_prolonged_stream_is_compared_with_the_baseline_of_all_its_rows(method, tmp_path):
     command = ("run", f"--data={RUN['data']}", "--ranks=3", "--stream=1", f"--algorithm={method}")
     run_command(*command, "--rounds=2", f"--out={tmp_path / 'run'}")
     prolonged = run_command("run", f"--resume={tmp_path / 'run'}", "--rounds=20").stderr
     whole = run_command(*command, "--rounds=20", f"--out={tmp_path / 'whole'}").stderr
-    expected_lines = [re.search("learning alone: .*", whole)[0]] if method == "auto" else []
-    assert re.findall("learning alone: .*", prolonged) == expected_lines
+    assert re.findall("learning alone: .*", prolonged) == [re.search("learning alone: .*", whole)[0]]
     baseline, whole_baseline = (read_run(tmp_path / name).ranks[0].alone for name in ("run", "whole"))
-    assert baseline == (whole_baseline if method == "auto" else {})
+    assert baseline == whole_baseline != {}
 
 
 @pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
