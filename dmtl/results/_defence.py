@@ -334,6 +334,7 @@ def _assess_defence(
         has_few_logs=not weighs_summaries and len(logs.used) + len(attackers) < len(starts),
         has_poison=any(group.get("poison") for group in groups),
         has_silent_twin=has_silent_twin(config),
+        is_twin_off=config.get("twin") is False,
     )
     baselines = {rank: start.alone for rank, start in starts.items() if isinstance(start.alone, Mapping)}
     rankings = {rank: read_ranking(msgspec.structs.asdict(ends[rank])) for rank in ends if not starts[rank].byzantine}

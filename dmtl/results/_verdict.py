@@ -61,6 +61,7 @@ class Threat(NamedTuple):
     has_poison: bool = False
     has_silent_twin: bool = False
     """Whether the Byzantine ranks of the twin send nothing. Otherwise they are honest."""
+    is_twin_off: bool = False
 
 
 def judge_attack(
@@ -98,7 +99,8 @@ def judge_attack(
         verdict = "unknown"
         outcome = f"the harm of {attack} was not measured"
         twin_run = "with silent attackers" if is_twin_silent else "without attack"
-        evidence = f"that needs the same run {twin_run}, which must be synchronous and lose no rank"
+        obstacle = "--no-twin or twin = false has left out" if threat.is_twin_off else ""
+        evidence = f"that needs the same run {twin_run}, which {obstacle or 'must be synchronous and lose no rank'}"
     elif may_be_stopped and is_twin_silent and _is_like_silent_run(influences):
         verdict = "stopped"
         outcome = f"{attack} was stopped: it could not get past {defender}"

@@ -228,3 +228,10 @@ def test_a_fit_has_the_verdict_of_its_folder_and_keeps_it_in_a_pickle(flooding, 
     stored = pickle.dumps(load(tmp_path / "fit"))
     shutil.rmtree(tmp_path / "fit")
     assert pickle.loads(stored).defence == defence
+
+
+def test_a_run_without_a_twin_names_the_setting(tmp_path):
+    run(tmp_path, *LAPLACIAN, *FAR, "--screen", "median", "--no-twin")
+    report = " ".join(dmtl("report", str(tmp_path)).stdout.split())
+    assert "the same run without attack, which --no-twin or twin = false has left out" in report
+    assert "synchronous" not in report
