@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import fmean
+from textwrap import fill
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl.core.errors import DmtlError
@@ -191,9 +192,12 @@ def print_report(out: Path) -> None:
     print(f"\n{format_aligned_rows(lines, 3)}\n")
     print("error: the share of test rows that the methods' own models misclassify, on the same eight honest ranks.")
     print("personalised: that after a last step, which limits the harm that any attack can do.\n")
-    for sentence in describe_steps(errors):
+    for sentence, summary in zip(describe_steps(errors), summaries, strict=True):
         print(sentence, flush=True)
-    print("\nEach person has trained on all seven exercises, but with one arm each, and is tested on the other arm.")
+        if summary.defence:
+            print(fill(f"Verdict: {summary.defence.outcome}.", 110, initial_indent="   ", subsequent_indent="   "))
+    print("\nA verdict compares an attacked run with its twin, in which the same two ranks are honest.")
+    print("Each person has trained on all seven exercises, but with one arm each, and is tested on the other arm.")
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
     fitted = read_fit_summaries(runs, [summary.name for summary in summaries])

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from benchmarks.suites import demonstration
 from benchmarks.suites.demonstration import SETTINGS, STEPS, describe_steps
 from dmtl.experiment.settings import merge_options
 
@@ -36,3 +37,19 @@ def test_the_screened_step_keeps_the_method_of_the_attacked_one():
         options |= step.change
         methods[step.name] = dmtl.plan(dmtl.load(merge_options(options))).config.algorithm
     assert methods["4-screened"] == methods["3-attacked"]
+
+
+def test_each_attacked_step_gets_a_measured_verdict(tmp_path, monkeypatch, capsys):
+    pytest.importorskip("seglearn")
+    short_steps = [
+        step._replace(change={**step.change, "rounds": 6}) if "rounds" in step.change else step for step in STEPS
+    ]
+    monkeypatch.setattr(demonstration, "STEPS", short_steps)
+    demonstration.run_steps(tmp_path, seed=0, quiet=True)
+    demonstration.print_report(tmp_path)
+    _, summaries, _ = demonstration.read_steps(tmp_path)
+    printed = " ".join(capsys.readouterr().out.split())
+    for summary in summaries[2:]:
+        assert summary.defence.twin == "honest"
+        assert f"Verdict: {summary.defence.outcome}." in printed
+    assert "unknown" not in (tmp_path / "report.html").read_text("utf-8")
