@@ -142,7 +142,8 @@ def _scan_archive(path: Path, size: int, mtime_ns: int) -> Mapping[str, Place]:
 def _find_next_header(content: mmap | bytes, start: int) -> int:
     """Return the offset of the first valid header at or after ``start``, or -1 if there is none."""
     offset = start
-    while (offset := content.find(_MAGIC, offset + _MAGIC_AT) - _MAGIC_AT) >= start:
+    # No magic of a whole header includes the last byte, which the search must leave out; see ``map_file``.
+    while (offset := content.find(_MAGIC, offset + _MAGIC_AT, -1) - _MAGIC_AT) >= start:
         if _parse_header(content, offset):
             return offset
         offset += 1

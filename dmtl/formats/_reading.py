@@ -56,7 +56,11 @@ def skip_if_incomplete() -> Iterator[None]:
 
 
 def map_file(file: IO[bytes]) -> AbstractContextManager[mmap | bytes]:
-    """Return the content of a file as a memory map, or as bytes if it is empty or its file system has no such maps."""
+    """Return the content of a file as a memory map, or as bytes if it is empty or its file system has no such maps.
+
+    Before Python 3.11.5, ``find`` reads one byte beyond its range, unless it looks for a single byte. At the end of a
+    map that can crash the process, so such a search has to stop before the last byte.
+    """
     for access in (ACCESS_READ, ACCESS_COPY):  # Some FUSE mounts have only private maps.
         with suppress(OSError, ValueError):
             return mmap(file.fileno(), 0, access=access)
