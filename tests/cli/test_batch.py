@@ -376,7 +376,8 @@ def test_two_ranks_run_on_the_hardware_threads_of_one_core_and_stay_bound_on_two
     command = ("grep", "Cpus_allowed_list", "/proc/self/status")
     text = script("--nodes", "1", "--ranks", "2", run=command, scheduler=scheduler)
     topology = {"HWLOC_SYNTHETIC": f"package:1 core:{cores} pu:{2 // cores}", "HWLOC_THISSYSTEM": "1"}
-    processors = sorted(run_script(text, **allocation, **topology).split()[1::2])
+    agent = {"PRTE_MCA_plm_ssh_agent": "false"}  # It must exist, which ssh need not, and one host never calls it.
+    processors = sorted(run_script(text, **allocation, **topology, **agent).split()[1::2])
     assert processors == ["0", "1"] if cores == 2 else len(processors) == 2
 
 

@@ -9,7 +9,6 @@ import copy
 import pickle
 import shutil
 import sys
-import tarfile
 import warnings
 from contextlib import chdir, suppress
 from importlib.util import find_spec
@@ -27,6 +26,7 @@ from dmtl.cli.main import cli
 from dmtl.core.errors import DmtlError
 from dmtl.experiment.saved_models import read_models
 from dmtl.results._model.model_file import pack_arrays
+from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
 CODE = """
@@ -132,8 +132,7 @@ def sent(tmp_path_factory):
             "features": {"task": {"name": "least-squares"}, "mapping": {"name": "theirs.py:Loss"}, "classes": 2},
         }.items():
             forge_models(Path(shutil.copytree("loss", kind)), **facts)
-        with tarfile.open(Path(__file__).parents[1] / "releases/stored/ef2b844.tar.xz") as archive:
-            archive.extractall("first", filter="data")
+        unpack(Path(__file__).parents[1] / "releases/stored/ef2b844.tar.xz", "first")
         (first,) = Path("first").rglob("finished")
         shutil.copy(first.parent / "sites.csv", ".")
         settings = Path(shutil.copytree(first, "format-1"), "config.toml")

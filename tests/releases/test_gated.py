@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tarfile
 import tomllib
 from functools import partial
 from pathlib import Path
@@ -30,6 +29,7 @@ from tests.releases.store_gated import (
     keep_only_checkpoint,
     read_twin_errors,
 )
+from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.every_case
@@ -42,8 +42,7 @@ CORRECTED = {"nearest-tasks": ("effects could be biased", 0.05)}
 
 @pytest.fixture
 def unpacked(name, tmp_path, monkeypatch):
-    with tarfile.open(GATED / f"{name}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(GATED / f"{name}.tar.xz", tmp_path)
     monkeypatch.chdir(tmp_path)
 
 

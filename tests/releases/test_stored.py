@@ -46,6 +46,7 @@ from tests.releases.store import (
     models,
     own_loop,
 )
+from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
 FIRST = "ef2b844"
@@ -86,8 +87,7 @@ CASES = [*list_cases()]
 def unpacked(tmp_path_factory):
     place = tmp_path_factory.mktemp("releases")
     for release in RELEASES:
-        with tarfile.open(STORED / f"{release}.tar.xz") as archive:
-            archive.extractall(place / release, filter="data")
+        unpack(STORED / f"{release}.tar.xz", place / release)
     return place
 
 

@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -30,8 +31,13 @@ def count_results(project):
 
 
 def has_ended(pid):
-    state = subprocess.run(["ps", "-o", "stat=", "-p", pid], capture_output=True, text=True).stdout.strip()
-    return state[:1] in ("", "Z")
+    try:
+        os.kill(int(pid), 0)
+        return "State:\tZ" in Path("/proc", pid, "status").read_text()  # No parent may be left to collect it.
+    except ProcessLookupError:
+        return True
+    except FileNotFoundError:  # It has just ended, or the system has no /proc. The next call will tell.
+        return False
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])

@@ -3,7 +3,6 @@
 import json
 import shlex
 import shutil
-import tarfile
 from pathlib import Path
 
 import numpy as np
@@ -20,6 +19,7 @@ from dmtl.study._cells import split_method_and_screen
 from dmtl.study._plots import drawing
 from dmtl.study._plots.sources import arrange_runs
 from tests.releases.store import STORED, STUDY
+from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
 DATA = "--data synthetic:features=3 --ranks 4"
@@ -161,8 +161,7 @@ def test_a_figure_that_cannot_be_drawn_is_refused(settings, options, reason):
 @pytest.mark.parametrize("release", ["71b63e5", "0.6.0"])
 @pytest.mark.study_figure
 def test_the_folders_of_earlier_releases_give_figures(release):
-    with tarfile.open(STORED / f"{release}.tar.xz") as archive:
-        archive.extractall(filter="data")
+    unpack(STORED / f"{release}.tar.xz", ".")
     assert plot("finished --plot gap")["mean"].iloc[[0, -1]].is_monotonic_decreasing
     assert len(plot("loop --plot trust")) == 2
     assert "once more" in call("report study --plot convergence", 2)

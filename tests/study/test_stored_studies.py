@@ -3,12 +3,12 @@
 Releases 0.18.0 and 0.19.0 wrote the studies in the archive by the command ``STUDY``, with each of the ``ATTACKERS``.
 """
 
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from dmtl.study.runs import read_stored_runs
+from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
 STUDY = (
@@ -26,8 +26,7 @@ def read_errors(folder):
 @pytest.mark.parametrize("name", ATTACKERS)
 @pytest.mark.parametrize("release", ["0.18.0", "0.19.0"])
 def test_a_stored_study_computes_nothing_again_and_its_new_runs_are_those_of_its_release(release, name, tmp_path):
-    with tarfile.open(Path(__file__).with_name("stored_studies.tar.xz")) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).with_name("stored_studies.tar.xz"), tmp_path)
     folder = tmp_path / release / name
     command = [*STUDY.split(), *ATTACKERS[name].split(), "--out", str(folder)]
     lines = (folder / "runs.jsonl").read_text()
