@@ -1,9 +1,14 @@
 #!/usr/bin/env bash
 # Run dmtl under MPI; see usage below.
+[ -n "${BASH_VERSION:-}" ] || exec bash "$0" "$@" # for 'sh run_mpi.sh'
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 venv=$here/.venv
 bin=$venv/bin
+script=$0
+[[ $script = */* ]] || script=./$script
+# Compiled packages that only some formats, exports, faster screens and tests need. A new Python may lack their wheels.
+DISPENSABLE=deltalake,h5py,hudi,igraph,numba,onnx,onnxruntime,polars,pyiceberg,pyreadstat
 
 say() { printf 'run_mpi.sh: %s\n' "$*" >&2; }
 
@@ -15,7 +20,9 @@ Run dmtl under MPI. Only Python 3.11 or later is required: everything else is in
 
   ./run_mpi.sh                   the demonstration on ten ranks, with a report
   ./run_mpi.sh OPTIONS           'dmtl run OPTIONS' on MPI ranks
-  ./run_mpi.sh COMMAND ...       any other command of dmtl, without MPI: list, report, study ...
+  ./run_mpi.sh COMMAND ...       any other command of dmtl, without MPI: list, report ...
+  ./run_mpi.sh study ...         'dmtl study', which compares settings over several seeds
+  ./run_mpi.sh leaderboard ...   'dmtl leaderboard', the benchmark of screens against attacks
   ./run_mpi.sh run --help        the options of 'dmtl run'
   ./run_mpi.sh --setup [EXTRA]   install only, with that extra: data, report, mpi or dev
 
@@ -37,7 +44,7 @@ END
 
 find_python() {
     local candidate
-    for candidate in "${PYTHON:-}" python3 python3.14 python3.13 python3.12 python3.11; do
+    for candidate in "${PYTHON:-}" python3 python3.15 python3.14 python3.13 python3.12 python3.11; do
         [ -n "$candidate" ] || continue
         if "$candidate" -I -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             echo "$candidate"
@@ -55,6 +62,55 @@ system_mpirun() {
     [ "$found" = "$bin/mpirun" ] || echo "$found"
 }
 
+pip_install() { "$bin/python" -P -m pip install --quiet --disable-pip-version-check "$@"; }
+
+# Print the name and the requirement of each package of these extras, and of the extras that they include.
+list_requirements() { # EXTRAS
+    "$bin/python" -P - "$here/pyproject.toml" "$1" <<'PYTHON'
+import re, sys, tomllib
+with open(sys.argv[1], "rb") as file:
+    table = tomllib.load(file)["project"]["optional-dependencies"]
+extras = sys.argv[2].split(",")
+for extra in extras:
+    for line in table.get(extra, []):
+        if line.startswith("dmtl["):
+            extras += [name for name in line[5:-1].split(",") if name not in extras]
+        else:
+            print(re.match(r"[\w.-]+", line)[0], line)
+PYTHON
+}
+
+# Install dmtl with these extras, but without the dispensable packages that have no wheels. left-out.txt lists those.
+install_extras() { # EXTRAS
+    local requirements name requirement wanted=() dispensable=() left_out=()
+    requirements=$(list_requirements "$1")
+    while read -r name requirement; do
+        case ,$DISPENSABLE, in
+            *,"$name",*) dispensable+=("$requirement") ;;
+            *) [ -z "$name" ] || wanted+=("$requirement") ;;
+        esac
+    done <<<"$requirements"
+    if [ ${#dispensable[@]} = 0 ]; then
+        pip_install --editable "${here}[$1]"
+        return
+    fi
+    rm -f "$venv/left-out.txt"
+    ! pip_install --only-binary "$DISPENSABLE" --editable "${here}[$1]" 2>/dev/null || return 0
+    for requirement in "${dispensable[@]}"; do
+        if pip_install --dry-run --only-binary :all: "$requirement" &>/dev/null; then
+            wanted+=("$requirement")
+        else
+            left_out+=("$requirement")
+        fi
+    done
+    pip_install --only-binary "$DISPENSABLE" --editable "$here" ${wanted[@]+"${wanted[@]}"}
+    for requirement in ${left_out[@]+"${left_out[@]}"}; do
+        echo "$requirement" >> "$venv/left-out.txt"
+        say "pip found no wheels for $requirement, so it is left out, and its tests are skipped." \
+            "To build it, or to try again later: $bin/python -m pip install '$requirement'"
+    done
+}
+
 set_up() {
     local extras=$1 stamp python
     stamp=$venv/.dmtl-$(cksum < "$here/pyproject.toml" | cut -d ' ' -f 1)-$extras
@@ -65,13 +121,13 @@ set_up() {
         "$python" -P -m venv "$venv"
     fi
     # 'uv venv' installs no pip.
-    if ! "$bin/python" -P -m pip --version &>/dev/null && ! "$bin/python" -P -m ensurepip &>/dev/null; then
+    if ! "$bin/python" -P -m pip --version &>/dev/null && ! "$bin/python" -P -m ensurepip --default-pip &>/dev/null; then
         say "$venv has no pip, and its Python lacks ensurepip. Install that (on Debian: python3-venv), or delete" \
             "this folder and name another Python: PYTHON=/path/to/python3 ./run_mpi.sh"
         exit 1
     fi
     say "installing dmtl[$extras] into .venv"
-    "$bin/python" -P -m pip install --quiet --disable-pip-version-check --editable "${here}[$extras]"
+    install_extras "$extras"
     # pip compiles no editable package, so each rank would. A read-only source is no reason to stop.
     "$bin/python" -P -m compileall -qq "$here/dmtl" || true
     touch "$stamp"
@@ -125,12 +181,20 @@ command=
 [ "${1:-}" != run ] || { command=run; shift; }
 processes=
 only_prints=
+hostfile=
 options=()
 while [ $# -gt 0 ]; do
     case $1 in
         -n | -np)
-            [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || { say "$1 is '${2:-}'. Give a number of processes: $0 -n 8"; exit 2; }
+            [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || { say "$1 is '${2:-}'. Give a number of processes: $script -n 8"; exit 2; }
             processes=$2
+            shift 2
+            continue
+            ;;
+        --hostfile=* | --machinefile=*) set -- --hostfile "${1#*=}" "${@:2}"; continue ;;
+        --hostfile | -hostfile | --machinefile | -machinefile)
+            [ -n "${2:-}" ] || { say "$1 has no value. Give the file that lists the hosts."; exit 2; }
+            hostfile=$2
             shift 2
             continue
             ;;
@@ -149,10 +213,17 @@ case " $* " in
 esac
 
 mpirun=$(system_mpirun)
-if ! srun_works && { [ -z "$mpirun" ] || ! works "$mpirun"; }; then
+if { [ -n "$hostfile" ] || ! srun_works; } && { [ -z "$mpirun" ] || ! works "$mpirun"; }; then
     [ -z "$mpirun" ] || say "$mpirun does not start the MPI library that mpi4py loads; installing Open MPI from PyPI"
     set_up data,report,mpi
     use_launcher "$bin/mpirun"
+fi
+if [ -n "$hostfile" ]; then
+    [[ $(id -u) != 0 || ${#oversubscribe[@]} = 0 ]] || launcher+=(--allow-run-as-root)
+    advice=$(printf ' %q' "${launcher[@]}" "${oversubscribe[@]}" --hostfile "$hostfile" ${processes:+-n "$processes"} \
+        "$bin/dmtl" run "$@")
+    say "--hostfile is an option of mpirun, which you can call yourself if every host has $here. Try:$advice"
+    exit 2
 fi
 threads=${DMTL_THREADS:-1}
 export OMP_NUM_THREADS=$threads OPENBLAS_NUM_THREADS=$threads MKL_NUM_THREADS=$threads
@@ -179,7 +250,7 @@ run() { # RANKS ARGUMENTS...
 if [ "$given" -gt 0 ]; then
     if [ -z "$processes" ]; then
         # One process plans the job, so that a mistake is reported before any rank starts.
-        config=$(DMTL_SCRIPT=$0 "$bin/dmtl" run --print-config "$@")
+        config=$(DMTL_SCRIPT=$script "$bin/dmtl" run --print-config "$@")
         ranks=$(awk '/^ranks = [0-9]+$/ && !seen++ { print $3 }' <<<"$config")
         later=$(awk '/^join = / { count = gsub(/@any/, "") } END { print count + 0 }' <<<"$config")
         processes=$((ranks - later))

@@ -23,8 +23,8 @@ def script(tmp_path):
     own = Path(sys.executable).parent
     environment = {**os.environ, "PATH": f"{own}:{os.environ['PATH']}", "MPIEXEC_TIMEOUT": "240", "SLURM_JOB_ID": ""}
 
-    def run(options):
-        command = ["./run_mpi.sh", *options.split()]
+    def run(options, start=("./run_mpi.sh",)):
+        command = [*start, *options.split()]
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=280)
 
     return run
@@ -43,6 +43,24 @@ def test_a_mistake_is_reported_before_any_rank_starts(script):
     assert done.returncode == 2
     (line,) = done.stderr.splitlines()
     assert line.endswith("Try: ./run_mpi.sh run --attack alie --byzantine 2")
+
+
+def test_sh_runs_the_script_and_its_advice_names_a_path(script):
+    done = script("--attack alie", start=("sh", "run_mpi.sh"))
+    assert done.returncode == 2
+    assert done.stderr.endswith("Try: ./run_mpi.sh run --attack alie --byzantine 2\n")
+
+
+@pytest.mark.parametrize("option", ["--hostfile hosts", "--machinefile=hosts"])
+def test_a_hostfile_is_answered_with_a_command_of_mpirun_that_works(script, option, tmp_path):
+    (tmp_path / "hosts").write_text("localhost\n")
+    done = script(f"-n 2 {option} --rounds 2 --no-baseline --out it's")
+    assert (done.returncode, (tmp_path / "it's").exists()) == (2, False)
+    advice = done.stderr.partition("Try: ")[2]
+    assert " --hostfile hosts -n 2 " in advice
+    followed = script("", start=("bash", "-c", advice))
+    assert followed.returncode == 0, followed.stderr
+    assert len(read_rank_logs(tmp_path / "it's")) == 2
 
 
 def test_the_job_decides_its_ranks_and_gets_a_new_folder_when_it_is_repeated(script, tmp_path):
