@@ -8,7 +8,7 @@
 # make accuracy  rewrite the table of errors that the longer tests hold; ROWS=gossip rewrites some rows
 # make durations measure the tests, and renew the list of the longer ones; only for a release
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
-# make matrix    run 'make test' and './run_mpi.sh' with Python 3.11 to 3.14 and two BLAS kernels
+# make matrix    run './run_mpi.sh' and 'make test' in minimal Debian and with the oldest and newest Python
 # make check     run the linter, the formatter and the type checker, as CI does
 # make format    apply the linter's and the formatter's changes
 # make docs      build the documentation site into build/site
@@ -66,7 +66,7 @@ test-mpis: setup
 	.ci/mpis $(MPIS)
 
 matrix:
-	.ci/matrix $(PYTHONS)
+	.ci/matrix $(SYSTEMS)
 
 check: setup
 	$(BIN)/ruff check .

@@ -70,7 +70,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.12", "3.13"] # the first job has the oldest and the newest
+        python: ["3.12", "3.13", "3.15"] # the first job has the oldest, and the newest for which all wheels exist
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged # tests make network namespaces
@@ -84,3 +84,5 @@ jobs:
           path: .venv
           key: venv-${{ github.job }}-${{ matrix.python }}-${{ env.WEEK }}-${{ hashFiles('pyproject.toml', '.ci/run') }}
       - run: make test
+      - run: test ! -s .venv/left-out.txt # the packages without wheels, whose tests were skipped
+        if: matrix.python != '3.15'
