@@ -1,8 +1,8 @@
 """The limits that cores, memory and open files set to the number of processes on this machine.
 
 A container or a batch job sees all cores and all memory of its machine, although its control group may allow only a
-small part of them. Slurm may grant cores without enforcing that at all. The limit on open files does not grow with the
-size of the machine.
+small part of them. A scheduler may grant cores without enforcing that at all. The limit on open files does not grow
+with the size of the machine.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ def count_cores() -> int:
 
 
 def _count_granted_cores() -> int:
-    """Return the number of cores of this machine that Slurm has granted to the job or its step, or 0 outside a job."""
-    return _read_variable("SLURM_CPUS_ON_NODE") or _read_variable("SLURM_CPUS_PER_TASK") * (
-        _read_variable("SLURM_NTASKS_PER_NODE") or 1
-    )
+    """Return the cores that Slurm has granted on this machine, or Grid Engine or LSF on all, or 0 outside a job."""
+    task_cores = _read_variable("SLURM_CPUS_PER_TASK") * (_read_variable("SLURM_NTASKS_PER_NODE") or 1)
+    slots = _read_variable("LSB_DJOB_NUMPROC") or _read_variable("NSLOTS")
+    return _read_variable("SLURM_CPUS_ON_NODE") or task_cores or slots
 
 
 def _read_variable(name: str) -> int:
