@@ -55,12 +55,12 @@ watcher() {{
     kill -KILL "${{found[@]}}" $$
 }}
 rank="$(declare -p {variables} 2> /dev/null; declare -f handlers watcher)"'
-(watcher "$1" < /dev/null &> /dev/null &); shift; exec "$@"'
+trap "" USR2; (trap "" XCPU; watcher "$1" < /dev/null &> /dev/null &); shift; exec "$@"'
 stop=$(mktemp "$PWD/.dmtl-stop.XXXXXX" || mktemp "$HOME/.dmtl-stop.XXXXXX") || exit
 stop_ranks() {{ [ -s "$stop" ] || echo $(($(date +%s%3N) + {ahead})) > "$stop"; }}
 warned='' cancelled='' timer=''
 trap 'rm -f "$stop"; [ -z "$timer" ] || kill "$timer" 2> /dev/null' EXIT
-trap 'warned=yes; stop_ranks' USR1 # the time limit is near
+trap 'warned=yes; stop_ranks' USR1 XCPU # the time limit is near
 trap 'cancelled=yes; stop_ranks' TERM INT
 """
 _TIMER_SCRIPT = """\
@@ -68,12 +68,14 @@ _TIMER_SCRIPT = """\
 timer=$!
 """
 _WAIT_SCRIPT = """\
+trap '' USR2 # LSF sends it to all processes, and only this script is to act on it
 {start} &
 launcher=$!
+trap 'warned=yes; stop_ranks' USR2
 while kill -0 "$launcher" 2> /dev/null; do wait "$launcher"; done # a trap interrupts wait
 wait "$launcher"
 code=$?
-trap '' USR1 TERM INT
+trap '' USR1 USR2 XCPU TERM INT
 """
 
 

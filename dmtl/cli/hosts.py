@@ -40,7 +40,7 @@ from dmtl.results.ending import Ending, describe_folder, read_ending
 from dmtl.runtime.backend import AgreedError
 from dmtl.runtime.links.failures import format_ranks
 from dmtl.runtime.mpi.stalls import MIN_PATIENCE
-from dmtl.runtime.signals import SIGNALS
+from dmtl.runtime.signals import SIGNALS, list_stop_signals
 from dmtl.runtime.tcp.backend import Closing
 from dmtl.runtime.tcp.host import BEGIN, HEARTBEAT_SECONDS, KEYS, SITE, Answers, Question, Report
 
@@ -185,7 +185,7 @@ class _Network:
             if len({question.topic for question in questions}) > 1:
                 raise ConfigError("the ranks run different things. Give all hosts the same files and version of dmtl.")
             if questions[0].topic == BEGIN:
-                for number in SIGNALS:
+                for number in list_stop_signals():
                     signal.signal(number, lambda number, _: self._inbox.put(number))
             self.broadcast_answers(Answers([question.fact for question in questions]))
             if questions[0].topic == BEGIN:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import signal
 import threading
 from collections.abc import Callable
@@ -10,11 +11,19 @@ from typing import Any
 
 from dmtl.core.loop import Stop
 
-__all__ = ["SIGNALS", "StopSignals", "find_next_checkpoint"]
+__all__ = ["SIGNALS", "StopSignals", "find_next_checkpoint", "list_stop_signals"]
 
-SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1)
-"""The signals that batch systems, users and launchers send. mpirun forwards SIGUSR1 and waits; after one of the others
-it kills its ranks within a quarter of a second."""
+_LIMIT_SIGNALS = (signal.SIGUSR2, signal.SIGXCPU)
+"""The signals by which LSF, Grid Engine and the kernel warn of a limit. Programs may have other uses for them."""
+SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, *_LIMIT_SIGNALS)
+"""The signals that batch systems, users and launchers send. After SIGTERM or SIGINT mpirun kills its ranks within a
+quarter of a second; it forwards the others and waits."""
+
+
+def list_stop_signals() -> list[int]:
+    """Return the ``SIGNALS``, but SIGUSR2 and SIGXCPU only if this process neither handles nor ignores them."""
+    # ``signal.getsignal`` does not know the handlers that ``faulthandler`` or a C library has set.
+    return [number for number in SIGNALS if number not in _LIMIT_SIGNALS or not ctypes.pythonapi.PyOS_getsig(number)]
 
 
 class StopSignals:
@@ -39,12 +48,13 @@ class StopSignals:
 
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():  # Only this thread may set handlers.
-            self._previous_handlers = {number: signal.signal(number, self._handle_signal) for number in SIGNALS}
+            self._previous_handlers = {number: signal.signal(number, self.handle) for number in list_stop_signals()}
         return self
 
     def __exit__(self, *_: object) -> None:
         for number, handler in self._previous_handlers.items():
-            signal.signal(number, handler)
+            is_repeated = number == self.number == signal.SIGXCPU  # The kernel sends it again every second.
+            signal.signal(number, signal.SIG_IGN if is_repeated else handler)
 
     @property
     def name(self) -> str:
@@ -57,7 +67,8 @@ class StopSignals:
         if self.number:  # It is read after the stop round is set, because a signal may come in between.
             self._stop.round = min(round, self.round)
 
-    def _handle_signal(self, number: int, frame: FrameType | None) -> None:
+    def handle(self, number: int, frame: FrameType | None = None) -> None:
+        """Lower the stop round for the signal ``number``, unless another signal came before it."""
         if self.number:
             if number == signal.SIGINT:
                 raise KeyboardInterrupt

@@ -46,7 +46,7 @@ from dmtl.runtime._resources import count_cores, count_threads, limit_processes,
 from dmtl.runtime.abilities import ONE_PROCESS, UnsupportedFeatures
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, Places, TwinExchange, place_ranks
-from dmtl.runtime.signals import SIGNALS
+from dmtl.runtime.signals import list_stop_signals
 
 __all__ = ["Fork", "Forked", "SharedExchange", "SharedStop", "choose_process_count", "run_in_processes"]
 
@@ -346,7 +346,7 @@ def _run_child(process: int, work: Callable[[int], object], parent: Connection) 
     """Call ``work`` in a forked process, send its error or None to the parent, and exit."""
     error: BaseException | None = None
     try:
-        for number in SIGNALS:  # A launcher sends them to all processes, and the parent decides.
+        for number in list_stop_signals():  # A launcher sends them to all processes, and the parent decides.
             signal.signal(number, signal.SIG_IGN)
         work(process)
     except BaseException as exception:
