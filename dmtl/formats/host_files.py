@@ -34,7 +34,7 @@ import re
 import socket
 import tarfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache, lru_cache
 from hashlib import sha256
 from itertools import islice
@@ -137,8 +137,8 @@ class HostFiles:
         )
 
     def sync(self) -> None:
-        """Wait until all members that were added are on the disk."""
-        for name in self._unsynced:
+        """Wait until all events and members are on the disk. Events come first, so that no checkpoint lacks them."""
+        for name in sorted(self._unsynced, key=lambda name: name.endswith(".tar")):
             if name in self._open:
                 sync_descriptor(self._open[name])
             else:
@@ -174,9 +174,10 @@ class HostFiles:
                 old_archive.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Close all files."""
-        for name in list(self._open):
-            self._close_file(name)
+        """Close all files, even if that fails for one. A later write opens its file again."""
+        with ExitStack() as stack:
+            for name in self._open:
+                stack.callback(self._close_file, name)
 
     def _close_file(self, name: str) -> None:
         if name in self._open:
@@ -215,8 +216,7 @@ class HostFiles:
             # A pipe without a reader would block.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
             self._open[name] = os.open(self.folder / name, flags, self._mode)
-        if name.endswith(".tar"):
-            self._unsynced.add(name)
+        self._unsynced.add(name)
         written_bytes = os.writev(self._open[name], parts)
         if written_bytes < sum(map(len, parts)):  # The disk is nearly full, or the content is too long for one call.
             for part in parts:

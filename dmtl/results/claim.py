@@ -7,7 +7,8 @@ Locks do not work on every shared file system, and a crashed run must not keep o
 
 1. Every rank reads the number of the last start, while no rank of its job has written anything
    (``find_last_start_number``).
-2. All ranks of the job try to create the file of the next start (``claim_start``). One process succeeds.
+2. The first process tries to create the file of the next start (``claim_start``), and then all others do, because they
+   may have other disks. If all tried at once, a host might find the file still empty, and sshfs would remember that.
 3. They exchange their random numbers. The file then holds one of them, or that of another job, and all ranks draw the
    same conclusion from it (``check_claim``).
 

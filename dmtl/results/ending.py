@@ -26,8 +26,7 @@ from dmtl.experiment.termination import (
     is_late_enough,
     measure_change,
 )
-from dmtl.formats._reading import UnreadableError, skip_if_incomplete
-from dmtl.formats._run_files import choose_files
+from dmtl.formats._reading import UnreadableError
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network, advise_on_strength
@@ -46,7 +45,7 @@ from dmtl.results._metric import (
 )
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._ranking import read_ranking, select_deciding_aucs
-from dmtl.results._sites import find_end_event, has_ended, list_site_warnings
+from dmtl.results._sites import find_end_event, has_ended, list_site_warnings, name_sites
 from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting, name_online_unit
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.files import Log, has_recorded_weakness, parse_event, read_first_start, read_rank_logs, read_settings
@@ -98,7 +97,7 @@ class Ending(NamedTuple):
     falling: str = ""
     """A note that the training losses were still falling, where that is no reason for a warning."""
     absent: str = ""
-    """A note that these sentences leave out the ranks of other hosts."""
+    """A note that these sentences leave out the ranks of other hosts, or those without their last events."""
     log_loss: str = ""
     """The line that compares a classifier's log losses, since error rates hardly differ if a class is rare."""
     auc: str = ""
@@ -136,7 +135,9 @@ def read_ending(
     config = read_settings(folder)
     logs = _read_available_logs(folder)
     absent_ranks = find_absent_ranks(folder, logs or None)  # Unreadable files raise an error, and are not absent.
-    unfinished_ranks = _find_unfinished_ranks(folder, ranks).union(absent_ranks)
+    # Such a rank has died, still runs, or has events that the disk does not show yet. Its evaluations are no results.
+    unended_ranks = [rank for rank, log in logs.items() if rank not in byzantine and not find_end_event(log)]
+    unfinished_ranks = {*unended_ranks, *absent_ranks}
     honest_logs = {rank: log for rank, log in logs.items() if rank not in byzantine and rank not in unfinished_ranks}
     first_evaluations = _read_first_evaluations(honest_logs)
     last_evaluations = _read_last_evaluations(honest_logs)
@@ -214,7 +215,7 @@ def read_ending(
     limit_warning = describe_limited_predictions(event.get(LIMITED_SHARE) for event in last_evaluations.values())
     return ending._replace(
         error=error_line,
-        absent=_describe_absent(absent_ranks) if error_line or should_judge_losses else "",
+        absent=_describe_left_out(absent_ranks if error_line or should_judge_losses else [], unended_ranks),
         sites=tuple(filter(None, [*site_sentences, majority_warning, limit_warning, order_warning])),
         alone=alone_line,
         following=following_clause,
@@ -239,9 +240,17 @@ def describe_errors(
     ).list_error_lines()
 
 
-def _describe_absent(ranks: list[int]) -> str:
+def _describe_left_out(absent_ranks: list[int], unended_ranks: list[int]) -> str:
     """Return a note that the closing lines leave out these ranks, or an empty string if there are none."""
-    return f"{describe_absent_ranks(ranks)}, which these lines leave out; for all ranks, {COPY_ADVICE}" if ranks else ""
+    clauses = []
+    if unended_ranks:
+        clauses.append(f"these lines leave out {name_sites(unended_ranks, {})}, whose last events are missing")
+    if absent_ranks:
+        clauses += [
+            f"{describe_absent_ranks(absent_ranks)}, which these lines leave out",
+            f"for all ranks, {COPY_ADVICE}",
+        ]
+    return "; ".join(clauses)
 
 
 def _has_rejected_all(evaluation: Mapping[str, Any]) -> bool:
@@ -322,15 +331,6 @@ def judge_losses(
     evidence = "" if is_unbounded else f": the losses {describe_change(change)} after round {earlier_round}"
     advice = advise_on_rounds(change, is_attacked, is_unbounded=is_unbounded, is_private=is_private)
     return Ending(falling=f"{finding}{evidence}. {advice}")
-
-
-def _find_unfinished_ranks(folder: Path, ranks: int) -> set[int]:
-    """Return the ranks without a final state, if the run has lost a rank. Their last evaluations are not results."""
-    with skip_if_incomplete():
-        files = choose_files(folder)
-        if files.has_lost_rank:
-            return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in files.results}
-    return set()
 
 
 def _align_losses(*evaluations: Losses) -> list[Any]:

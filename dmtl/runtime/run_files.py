@@ -346,10 +346,11 @@ class RunFiles(Observer):
         """Claim the folder for this job. A full disk or missing write access shows only now, perhaps on one machine."""
         if self._run_number:
             return
-        own_tokens = []
+        own_tokens = list[int]()
 
         def claim() -> int:
-            own_tokens.append(claim_start(self.folder, self._start_number))
+            if not own_tokens:
+                own_tokens.append(claim_start(self.folder, self._start_number))
             return own_tokens[0]
 
         def prepare_folder() -> int:
@@ -364,6 +365,7 @@ class RunFiles(Observer):
             return run_number
 
         try:
+            backend.together(claim if backend.first else int)
             token, job_tokens = backend.gather_results(claim)
             self._run_number = backend.together(prepare_folder)
         except Exception:
@@ -381,7 +383,12 @@ class RunFiles(Observer):
         # States and models hold statistics of the other sites, which those sites do not disclose to anybody else.
         mode = PRIVATE_MODE if self._plan.pool.min_count > 1 else 0o666
         files = self._files = HostFiles(self.folder, self._run_number, mode, self._stamp)
-        stack.callback(files.close)
+
+        def close_descriptors(kind: object, error: BaseException | None, _: object) -> None:
+            with suppress(OSError) if error else translate_write_errors(self.folder):  # The first error is the cause.
+                files.close()
+
+        stack.push(close_descriptors)
         self._checkpoints = Checkpointer(files, backend.find_common_round, self._plan.run_identity)
 
         def start() -> list[Recorder]:
@@ -461,6 +468,12 @@ class RunFiles(Observer):
         """Write the last event of a run that is stopped."""
         for recorder, state in zip(self._recorders.values(), states, strict=True):
             recorder.note("stopped", round=state.view.round, signal=signal)
+
+    def flush(self) -> None:
+        """Make all events visible to other hosts. Some file systems send data, or report a quota, only on closing."""
+        with translate_write_errors(self.folder):
+            self._files.sync()
+            self._files.close()
 
     def finish(self, states: States, influences: Mapping[int, Influence]) -> None:
         """Write the final states, the models and the last events. A fit writes its record before them."""

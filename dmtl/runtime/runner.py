@@ -335,6 +335,8 @@ class Runner:
             ending = "" if reason == "death" else self._report_goal()
         else:
             self._save_stopped_run(Signals(self.backend.signal).name if self.backend.signal else "")
+        if self.files:  # Whoever prints the closing lines reads the events as soon as this process has left.
+            self.files.flush()
         if self._twin:
             self._twin.leave()
         self._report_status(is_finished)

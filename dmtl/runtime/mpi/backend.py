@@ -14,7 +14,7 @@ go on.
 
 *Time to save.* After SIGTERM or SIGINT mpirun kills its ranks within a quarter of a second. Where the vote takes longer
 than ``SAVE_DELAY``, because a rank is slow or dead, each rank therefore saves the state before its present round at
-once and goes on waiting for the vote. After SIGUSR1 there is time, and only the state at the stop round is saved.
+once and goes on waiting for the vote. After other signals there is time, and only the stop round is saved.
 
 *Asynchronous ranks* need no common round: each stops at once and resumes from its own state. They vote all the same,
 because the exit code says whether the run has stopped or one rank has left it.
@@ -102,6 +102,7 @@ class MpiBackend(Connected):
         self.comm = world_comm if owns_job else get_private_comm(comm or world_comm)
         stalls.set_roll_call_comm(self.comm)
         super().__init__(MpiCollective(self.comm), get_local_rank())
+        self._owns_job = owns_job
         self.launcher = f"mpirun -n {self.comm.size} "
         self.stops_alone = False
         """Whether this rank stops while the others go on."""
@@ -292,7 +293,7 @@ class MpiBackend(Connected):
         return arrivals
 
     def on_signal(self, round: int, number: int) -> None:
-        """Set the time for an emergency checkpoint, ``SAVE_DELAY`` from now, unless the signal is SIGUSR1."""
+        """Set the time for an emergency checkpoint, ``SAVE_DELAY`` from now, if the launcher will not wait."""
         if self._is_killed_soon:
             self._save_time = monotonic() + SAVE_DELAY
 
@@ -429,6 +430,9 @@ class MpiBackend(Connected):
             # The verdict, which the first process reports, needs the last events of all processes.
             awaited_ranks = notices.other_ranks if self.first and self.twin_exchange else self._neighbours
             wait_for_finish(notices, awaited_ranks, patience, exchange, with_lost=is_attacker, begun=unconfirmed_ranks)
+            # So do the closing lines of the command line. In another program, the others may no longer answer.
+            if self.first and self._owns_job and not self.signals.number:
+                wait_for_finish(notices, notices.other_ranks - awaited_ranks, self.plan.config.patience, exchange)
             self._report_deaths()
             return False
         if self.plan.config.asynchronous and not lost_neighbours:
@@ -490,7 +494,7 @@ class MpiBackend(Connected):
                 rank, tag_sentence(Kind.LEFT, f"has left after {self.notices.peer_notices[rank].round} rounds")
             )
         if senders and not self.signals.number and (signal_number := find_majority_signal(self.notices)):
-            signal.raise_signal(signal_number)  # It is handled like a signal from outside.
+            self.signals.handle(signal_number)  # Raising it could call a handler of the user's program instead.
         if self.signals.number:
             self._send_vote()
         if monotonic() > self._save_time:
@@ -517,8 +521,8 @@ class MpiBackend(Connected):
 
     @property
     def _is_killed_soon(self) -> bool:
-        """Whether the launcher will kill this process soon, as it does after any stop signal but SIGUSR1."""
-        return self.signals.number != signal.SIGUSR1
+        """Whether the launcher will kill this process soon, as it does after SIGTERM and SIGINT."""
+        return self.signals.number in (signal.SIGTERM, signal.SIGINT)
 
     def _save_now(self, states: States) -> None:
         """Save the state before the present round. The first rank to do so tells the user how to resume."""

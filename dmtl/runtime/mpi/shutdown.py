@@ -13,8 +13,8 @@ ranks send each other their status through ``notices``, and every wait has a tim
   rank that does not vote delays the stop by the patience.
 * *The end with fault tolerance.* A process that leaves without MPI_Finalize looks like a dead one, and a message that
   it has sent may not be delivered any more. So a rank leaves once each of its neighbours has finished too, or is dead,
-  or has been quiet for too long (``wait_for_finish``). Ranks further away do not matter to it, and nobody calls
-  MPI_Finalize, which might wait for a dead rank.
+  or has been quiet for too long (``wait_for_finish``). Ranks further away matter only to the first process, which
+  reads their last events. Nobody calls MPI_Finalize, which might wait for a dead rank.
 * *The end without fault tolerance.* The launcher takes a process that ends without MPI_Finalize for a failed one and
   kills the others. So all ranks meet in a barrier, and finalise together (``finish_together``). Only after a loss does
   each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
