@@ -184,8 +184,8 @@ class Cluster:
         )
         write(self.job, self.text)
 
-    def submit(self, action: str, stop: signal.Signals | None = None, round: int = 5) -> int:
-        """Run the script, send it a signal once the rank has started, and return its exit code."""
+    def submit(self, action: str, stop: signal.Signals | None = None, round: int = 5, to_all: bool = False) -> int:
+        """Run the script, signal it or all its processes once the rank has started, and return its exit code."""
         write(self.program, RANK.format(folder=shlex.quote(str(self.folder)), round=round, action=action))
         environment = {**os.environ, "PATH": f"{self.folder}/bin:{os.environ['PATH']}", "SLURM_JOB_ID": "42"}
         pipe = {"stdout": subprocess.PIPE, "text": True, "start_new_session": True}
@@ -193,7 +193,7 @@ class Cluster:
             try:
                 if stop:
                     assert process.stdout.readline() == "begun\n"
-                    process.send_signal(stop)
+                    (os.killpg if to_all else os.kill)(process.pid, stop)
                 self.codes.append(process.wait(TIMEOUT))
                 assert not list(Path().glob(".dmtl-stop.*"))
                 return self.codes[-1]
@@ -300,6 +300,14 @@ def test_a_job_at_its_time_limit_is_queued_again_and_resumes(cluster):
     assert cluster.submit(ENDED) == 0
     assert cluster.launched()[-3:] == ["run", "--resume", "out dir"]
     assert cluster.queued_again() == 1
+
+
+@pytest.mark.parametrize(("warning", "to_all"), [(signal.SIGUSR2, True), (signal.SIGXCPU, False)], ids=["USR2", "XCPU"])
+@pytest.mark.every_case
+def test_a_job_that_is_warned_of_another_limit_saves_and_is_queued_again(tmp_path, warning, to_all):
+    cluster = Cluster(tmp_path, "lsf")
+    assert cluster.submit(WAIT, warning, to_all=to_all) == 99
+    assert (cluster.out / "node.1.5.tar").exists()
 
 
 def test_a_cancelled_job_writes_a_checkpoint_and_is_not_queued_again(cluster):

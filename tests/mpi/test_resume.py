@@ -24,6 +24,15 @@ COMMAND = (
 )
 """Two rushing attackers beside each other, mini-batches, and a state of several vectors."""
 EVERY_7 = ("--checkpoint-every", "7")
+OWN_HANDLER = """
+import signal
+from dmtl.__main__ import main
+from dmtl.runtime.mpi.launchers import detect_launcher
+
+if detect_launcher().rank == 3:
+    signal.signal(signal.SIGUSR2, lambda *_: print("handled", flush=True))
+main()
+"""
 
 
 def stopped(mpirun, out: Path, stop, *flags: str, launcher=()) -> tuple[int, str]:
@@ -58,6 +67,17 @@ def resume_in_one_process(out: Path) -> None:
     shorten(out, rounds)
     cli(["run", "-q", "--resume", str(out), "--rounds", str(rounds)], standalone_mode=False)
     check_as_if_never_stopped(out)
+
+
+def test_a_rank_with_its_own_handler_stops_with_the_majority_after_sigusr2(mpirun, tmp_path):
+    out = tmp_path / "out"
+    job = mpirun(len(RANKS), "-c", OWN_HANDLER, *COMMAND[2:], "--out", str(out), wait=False)
+    wait_for_round(job, out, RANKS, 40)
+    send(out, signal.SIGUSR2, *RANKS)
+    handled, printed = job.communicate(timeout=TIMEOUT)
+    assert (job.returncode, handled) == (128 + signal.SIGUSR2, "handled\n"), printed
+    last = check_stopped_together(out, printed, "SIGUSR2")
+    assert all(Saved(out).list_rounds(rank) == [last] for rank in RANKS)  # There was time, so none saved in haste.
 
 
 def test_sigusr1_to_mpirun_stops_all_ranks_in_one_round_and_a_resume_starts_from_the_newest_that_all_have(

@@ -34,7 +34,7 @@ def groups(monkeypatch, tmp_path):
     monkeypatch.setattr(_resources, "_CGROUP_ROOT", tmp_path)
     monkeypatch.setattr(_resources, "_CGROUP_MEMBERSHIP_FILE", tmp_path / "membership")
     monkeypatch.setenv("OPENBLAS_NUM_THREADS", "1")
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
+    for name in [name for name in os.environ if name.startswith(("SLURM_", "LSB_", "NSLOTS"))]:
         monkeypatch.delenv(name)
     (tmp_path / "membership").write_text("2:memory:/job/step\n1:cpu,cpuacct:/job/step\n0::/job/step\n")
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -117,6 +117,15 @@ def test_a_study_keeps_to_the_cores_that_slurm_has_granted_without_an_affinity(g
     for name, value in variables.items():
         monkeypatch.setenv(f"SLURM_{name}", value)
     assert count_workers() == workers
+
+
+@pytest.mark.parametrize("name", ["NSLOTS", "LSB_DJOB_NUMPROC"])
+def test_a_study_keeps_to_the_slots_of_grid_engine_and_lsf(groups, monkeypatch, name):
+    for slots, workers in (("3", 3), ("1000", 256), ("many", 256), ("1", 1)):
+        monkeypatch.setenv(name, slots)
+        assert count_workers() == workers
+    monkeypatch.setenv("SLURM_CPUS_ON_NODE", "4")
+    assert count_workers() == 4
 
 
 def test_sockets_and_mappings_do_not_grow_with_the_pairs_of_processes():

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import faulthandler
 import signal
 
 import pytest
 
 from dmtl.core.loop import Stop
 from dmtl.runtime.signals import StopSignals, find_next_checkpoint
+
+
+@pytest.fixture(params=[signal.SIGUSR2, signal.SIGXCPU], ids=["USR2", "XCPU"])
+def limit_signal(request):
+    """A signal that warns of a limit, with its default action."""
+    before = signal.signal(request.param, signal.SIG_DFL)
+    yield request.param
+    signal.signal(request.param, before)
 
 
 def test_the_first_signal_lowers_the_stop_round_and_a_second_sigint_interrupts():
@@ -28,6 +37,29 @@ def test_the_first_signal_lowers_the_stop_round_and_a_second_sigint_interrupts()
             signal.raise_signal(signal.SIGINT)
     assert posted == [7]
     assert signal.getsignal(signal.SIGTERM) == before
+
+
+def test_the_warning_of_a_limit_stops_the_loop_and_the_kernel_may_repeat_it(limit_signal):
+    stop = Stop(100)
+    with StopSignals(stop, lambda: 7) as signals:
+        assert callable(signal.getsignal(limit_signal))
+        signal.raise_signal(limit_signal)
+    assert (stop.round, signals.number) == (7, limit_signal)
+    assert signal.getsignal(limit_signal) == (signal.SIG_IGN if limit_signal == signal.SIGXCPU else signal.SIG_DFL)
+
+
+@pytest.mark.parametrize("use", ["function", "ignored", "faulthandler"])
+def test_a_program_keeps_its_own_use_of_such_a_signal(limit_signal, tmp_path, use):
+    stop = Stop(100)
+    with open(tmp_path / "log", "w", buffering=1) as log:
+        if use == "faulthandler":
+            faulthandler.register(limit_signal, log)
+        else:
+            signal.signal(limit_signal, signal.SIG_IGN if use == "ignored" else lambda *_: print("called", file=log))
+        with StopSignals(stop, lambda: 7):
+            signal.raise_signal(limit_signal)
+        faulthandler.unregister(limit_signal)
+    assert (stop.round, bool((tmp_path / "log").read_text())) == (100, use != "ignored")
 
 
 def test_a_signal_never_raises_the_stop_round():
