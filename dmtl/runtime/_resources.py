@@ -10,12 +10,20 @@ from __future__ import annotations
 import os
 import re
 import resource
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from math import ceil
 from pathlib import Path
 
-__all__ = ["count_cores", "count_threads", "limit_processes", "measure_free_memory", "measure_resident_memory"]
+__all__ = [
+    "count_cores",
+    "count_threads",
+    "limit_processes",
+    "measure_free_memory",
+    "measure_peak_memory",
+    "measure_resident_memory",
+]
 
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 _CGROUP_MEMBERSHIP_FILE = Path("/proc/self/cgroup")
@@ -24,6 +32,8 @@ _SPARE_FILES = 64
 """The number of open files that are reserved for data, results and libraries."""
 _MIN_PROCESS_BYTES = 2**27
 """The memory of a process that has loaded dmtl and a small data set."""
+_FORMER_CHILD_PEAK = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss
+"""The peak of the children that had ended before dmtl was loaded, such as earlier commands of a shell script."""
 
 
 def count_cores() -> int:
@@ -73,11 +83,21 @@ def measure_resident_memory(pid: int | None = None) -> int:
     return 0
 
 
+def measure_peak_memory() -> int:
+    """Return the most bytes that this program, or a process that it has started, has occupied."""
+    # Linux keeps ru_maxrss across exec, so it can be the peak of the caller.
+    peaks = _read_entries(Path("/proc/self/status"), "VmHWM:") or [resource.getrusage(resource.RUSAGE_SELF).ru_maxrss]
+    if (child_peak := resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss) > _FORMER_CHILD_PEAK:
+        peaks.append(child_peak)
+    return max(peaks) * (1 if sys.platform == "darwin" else 1024)
+
+
 def measure_free_memory() -> int:
     """Return the bytes that further processes can occupy, within the limits of control groups and of Slurm."""
     amounts = [_find_memory_limit(), *(1024 * amount for amount in _read_entries(_MEMORY_FILE, "MemAvailable:"))]
     for group in _list_control_groups("memory"):
-        used_bytes = sum(_read_entries(group / "memory.stat", "anon|total_rss"))  # Cached files give way.
+        usage = group / "memory.stat"  # Cached files give way, but not those that exist only in memory, as in /dev/shm.
+        used_bytes = sum(_read_entries(usage, "total_rss|total_shmem") or _read_entries(usage, "anon|shmem"))
         amounts += [limit - used_bytes for limit in _read_limits(group, "memory.max", "memory.limit_in_bytes")]
     if granted := _read_variable("SLURM_MEM_PER_NODE") or _read_variable("SLURM_MEM_PER_CPU") * _count_granted_cores():
         amounts.append(granted * 2**20 - measure_resident_memory())
@@ -87,7 +107,7 @@ def measure_free_memory() -> int:
 def _read_entries(file: Path, pattern: str) -> list[int]:
     """Return the numbers that follow the names of a ``pattern`` in a file, or none if that cannot be read."""
     with suppress(OSError):
-        return [*map(int, re.findall(rf"(?m)^(?:{pattern}) +(\d+)", file.read_text("utf-8")))]
+        return [*map(int, re.findall(rf"(?m)^(?:{pattern})[ \t]+(\d+)", file.read_text("utf-8", "replace")))]
     return []
 
 

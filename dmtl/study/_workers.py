@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
-import sys
 import traceback
 import warnings
 from collections import deque
@@ -14,14 +14,13 @@ from functools import partial
 from multiprocessing import Pipe, current_process, get_context, parent_process
 from multiprocessing.connection import Connection, wait
 from random import Random
-from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
 from threading import Thread
 from time import monotonic, perf_counter, sleep
 from typing import Any
 
 from dmtl.core.errors import TransportError
 from dmtl.runtime._own_process import prepare_own_process
-from dmtl.runtime._resources import measure_resident_memory
+from dmtl.runtime._resources import measure_peak_memory, measure_resident_memory
 from dmtl.runtime._threads import limit_threads
 from dmtl.runtime.memory import keep_freed_memory
 from dmtl.study._single_run import RESTART_ADVICE, Done, Run
@@ -33,7 +32,9 @@ _SAFE_PATH = "PYTHONSAFEPATH"
 _PROBE_SECONDS = 10.0
 """The longest time for which the first run is alone, so that it shows how much memory a worker needs."""
 _GRACE_SECONDS = 3.0
-"""The time that a worker has for ending."""
+"""The time that a worker has for ending when its study is broken off."""
+_ENDING_SECONDS = 60.0
+"""The time after the last run in which threads of the user's code can finish, such as one that writes a file."""
 
 
 class KilledRunsError(TransportError):
@@ -107,6 +108,7 @@ def _compute_in_workers(
     """Yield the results of the runs. Return the keys of those whose worker has died, with how it has ended."""
     waiting_keys = deque(pending_runs)
     workers: dict[Any, _Worker] = {}
+    dismissed_workers = []
     endings = {}
     peak_bytes = 1
     probe_end = monotonic() + _PROBE_SECONDS
@@ -146,13 +148,28 @@ def _compute_in_workers(
                     with suppress(ConnectionError):  # The next wait finds that the worker has died.
                         worker.connection.send((run, worker.key, pending_runs[worker.key]))
                 else:
-                    workers.pop(worker.connection).close()
+                    dismissed_workers.append(workers.pop(worker.connection))
+                    worker.connection.close()
+        _wait_for_endings(dismissed_workers)
     finally:
         for worker in workers.values():  # Do not wait for runs that nobody wants.
             worker.process.terminate()
-        for worker in workers.values():
+        for worker in (*workers.values(), *dismissed_workers):
             worker.close()
     return endings
+
+
+def _wait_for_endings(workers: list[_Worker]) -> None:
+    """Wait for workers that have no more runs, and warn of those that do not end in time."""
+    deadline = monotonic() + _ENDING_SECONDS
+    for worker in workers:
+        worker.process.join(max(0, deadline - monotonic()))
+    if any(worker.process.is_alive() for worker in workers):
+        logging.getLogger("dmtl").warning(
+            "dmtl: a worker of the study is killed, since it has not ended %g seconds after the last run. Let a run "
+            "wait for threads that must finish, and give endless threads daemon=True.",
+            _ENDING_SECONDS,
+        )
 
 
 def _serve(connection: Connection, user_value: str | None) -> None:
@@ -167,7 +184,7 @@ def _serve(connection: Connection, user_value: str | None) -> None:
     outcome: Done | Exception | None = None
     with limit_threads(), suppress(EOFError, ConnectionError):
         while True:
-            connection.send((outcome, _measure_peak_memory()))
+            connection.send((outcome, measure_peak_memory()))
             run, key, raw_config = connection.recv()
             try:
                 outcome = run(key, raw_config)
@@ -192,12 +209,6 @@ def _restore_variable(user_value: str | None) -> None:
         os.environ[_SAFE_PATH] = user_value
 
 
-def _measure_peak_memory() -> int:
-    """Return the most bytes that this process, or one of its children, has occupied."""
-    unit = 1 if sys.platform == "darwin" else 1024
-    return max(getrusage(usage_scope).ru_maxrss for usage_scope in (RUSAGE_SELF, RUSAGE_CHILDREN)) * unit
-
-
 def choose_timed_runs(pending_runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
     """Return a few runs that stand for all, each from another cell."""
     keys = list({repr({**config, "seed": 0}): key for key, config in pending_runs.items()}.values())
@@ -218,4 +229,4 @@ def _measure_cost(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
     """Compute a run, and return a result with only its seconds and the peak memory of its process in bytes."""
     start_time = perf_counter()
     run(key, raw_config)
-    return Done(key, [{"seconds": perf_counter() - start_time, "peak": _measure_peak_memory()}])
+    return Done(key, [{"seconds": perf_counter() - start_time, "peak": measure_peak_memory()}])

@@ -1,18 +1,36 @@
 """The workers of a study fit the memory that their runs need, and compute with one thread."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import numpy as np
 import pytest
 
+from dmtl.cli.study import measure_memory_share
 from dmtl.runtime import _resources
 from dmtl.study import _workers
 from dmtl.study.runs import Done
 from tests.support.commands import dmtl
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 RUN_BYTES = 2**28
+FIRST_VERSION_USAGE = f"rss {2**25}\nshmem {2**26}\ntotal_cache {2**28}\ntotal_rss {2**26}\ntotal_shmem {2**27}\n"
+CALLER = f"""
+import os, subprocess, sys
+FILL = "b'x' * {RUN_BYTES}"
+exec(FILL)
+subprocess.run([sys.executable, "-c", FILL])
+os.execv(sys.executable, [sys.executable, "-c", sys.argv[1]])
+"""
+PEAKS = f"""
+import subprocess, sys
+from dmtl.runtime._resources import measure_peak_memory
+print(measure_peak_memory())
+subprocess.run([sys.executable, "-c", "b'x' * {3 * RUN_BYTES // 2}"])
+print(measure_peak_memory())
+"""
 
 
 def fill_memory(key, settings):
@@ -21,6 +39,15 @@ def fill_memory(key, settings):
         Path(folder, key).touch()
         wait_until(lambda: len(os.listdir(folder)) == 2)
     return Done(key, [{"pid": os.getpid()}])
+
+
+def hold_memory(key, settings):
+    if key == "first":
+        held = np.ones(RUN_BYTES, np.uint8)
+        Path(settings["folder"], "holding").touch()
+        wait_until(Path(settings["folder"], "seen").exists)
+        del held
+    return Done(key, [])
 
 
 def count_threads(key, settings):
@@ -41,6 +68,40 @@ def test_workers_are_added_only_if_each_has_room_for_the_largest_run(tmp_path, m
     assert len({run.rows[0]["pid"] for run in _workers.compute_runs(runs, 2, fill_memory, memory=2**40)}) == 2
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the memory of another process")
+def test_a_first_run_that_outlasts_the_probe_shows_its_memory_before_it_ends(tmp_path, monkeypatch):
+    started, looks = [], []
+    worker_class, wait = _workers._Worker, _workers.wait
+
+    def wait_and_count(connections, timeout):
+        if (tmp_path / "holding").exists():
+            looks.append(len(started))
+        if len(looks) == 3:
+            (tmp_path / "seen").touch()
+        return wait(connections, 0.01)
+
+    monkeypatch.setattr(_workers, "_Worker", lambda: started.append(worker_class()) or started[-1])
+    monkeypatch.setattr(_workers, "wait", wait_and_count)
+    monkeypatch.setattr(_workers, "monotonic", lambda: _workers._PROBE_SECONDS if looks else 0)
+    runs = {key: {"folder": str(tmp_path)} for key in ("first", "second")}
+    assert len([*_workers.compute_runs(runs, 2, hold_memory, memory=2 * RUN_BYTES)]) == 2
+    assert len(started) == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the peak since the start of a program")
+def test_the_peak_of_a_program_includes_its_children_but_not_its_caller():
+    done = subprocess.run([sys.executable, "-c", CALLER, PEAKS], capture_output=True, text=True, timeout=TIMEOUT)
+    own_peak, peak_with_child = map(int, done.stdout.split())
+    assert 2**20 < own_peak < RUN_BYTES < peak_with_child
+
+
+def test_the_ranks_of_one_machine_share_its_free_memory(monkeypatch):
+    monkeypatch.setattr("dmtl.cli.study.measure_free_memory", lambda: 4 * RUN_BYTES)
+    for name, value in {"SIZE": "8", "RANK": "0", "LOCAL_SIZE": "4"}.items():
+        monkeypatch.setenv(f"OMPI_COMM_WORLD_{name}", value)
+    assert measure_memory_share() == RUN_BYTES
+
+
 @pytest.mark.parametrize(("flags", "count"), [((), 3), (("--jobs", "8"), 8)])
 def test_only_the_default_number_of_jobs_follows_the_memory(flags, count, tmp_path, monkeypatch):
     monkeypatch.setattr("dmtl.cli.study.count_workers", lambda: 8)
@@ -55,8 +116,10 @@ def test_only_the_default_number_of_jobs_follows_the_memory(flags, count, tmp_pa
     [
         ({}, {}, 900),
         ({"memory.max": str(500 * 2**20), "memory.stat": f"anon {100 * 2**20}\nanon_thp 7\nfile {2**28}\n"}, {}, 400),
-        ({}, {"SLURM_MEM_PER_NODE": "300"}, 300),
-        ({}, {"SLURM_MEM_PER_CPU": "50", "SLURM_CPUS_ON_NODE": "4"}, 200),
+        ({"memory.max": str(500 * 2**20), "memory.stat": f"anon {2**26}\nfile {2**28}\nshmem {2**27}\n"}, {}, 308),
+        ({"memory.limit_in_bytes": str(500 * 2**20), "memory.stat": FIRST_VERSION_USAGE}, {}, 308),
+        ({}, {"SLURM_MEM_PER_NODE": "300"}, 290),
+        ({}, {"SLURM_MEM_PER_CPU": "50", "SLURM_CPUS_ON_NODE": "4"}, 190),
     ],
 )
 def test_free_memory_is_the_least_that_the_system_a_group_and_slurm_allow(
@@ -67,7 +130,7 @@ def test_free_memory_is_the_least_that_the_system_a_group_and_slurm_allow(
     monkeypatch.setattr(_resources, "_MEMORY_FILE", tmp_path / "meminfo")
     monkeypatch.setattr(_resources, "_CGROUP_MEMBERSHIP_FILE", tmp_path / "membership")
     monkeypatch.setattr(_resources, "_CGROUP_ROOT", tmp_path)
-    monkeypatch.setattr(_resources, "measure_resident_memory", lambda: 0)
+    monkeypatch.setattr(_resources, "measure_resident_memory", lambda: 10 * 2**20)
     monkeypatch.setattr(os, "environ", variables)
     assert _resources.measure_free_memory() == mebibytes * 2**20
 

@@ -3,12 +3,43 @@
 import os
 import sys
 from importlib import import_module
+from multiprocessing import active_children
+from pathlib import Path
+from threading import Thread, main_thread
+from time import sleep
 
 import pytest
 
 from dmtl.study import _workers
 from dmtl.study._workers import compute_runs, estimate_cost
 from tests.support.commands import dmtl
+
+
+def start_writer(key, settings):
+    def write():
+        main_thread().join()
+        sleep(settings["seconds"])
+        Path(settings["file"]).write_text("whole")
+
+    Thread(target=write).start()
+    return key
+
+
+def test_a_thread_of_the_user_finishes_its_file_after_the_last_run(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(_workers, "_GRACE_SECONDS", 0)
+    runs = {key: {"seconds": 0.5, "file": str(tmp_path / key)} for key in "ab"}
+    assert sorted(compute_runs(runs, 2, start_writer)) == ["a", "b"]
+    assert [(tmp_path / key).read_text() for key in runs] == ["whole"] * 2
+    assert not caplog.text
+
+
+def test_an_endless_thread_does_not_keep_a_study_from_ending(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(_workers, "_GRACE_SECONDS", 0)
+    monkeypatch.setattr(_workers, "_ENDING_SECONDS", 0.1)
+    others = set(active_children())
+    assert [*compute_runs({"a": {"seconds": 3600, "file": str(tmp_path / "a")}}, 2, start_writer)] == ["a"]
+    assert "a worker of the study is killed" in caplog.text
+    assert set(active_children()) <= others
 
 
 def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_path, monkeypatch):

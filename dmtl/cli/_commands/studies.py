@@ -42,7 +42,8 @@ def study(**options: Any) -> int:
     A study that was stopped goes on where it was, and one with a further value computes only what is new. Without
     --out the first study goes to runs/study, and any other study to a new folder beside it.
 
-    A job that cannot start, or a worker that is killed, ends the study with exit code 4 and is not stored as a result.
+    A run that kills its worker is stored as failed, and the others go on. The study then ends with exit code 4, as it
+    does if a job cannot start.
     """
     from dmtl.cli.study import start_study
 
