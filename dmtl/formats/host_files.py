@@ -39,7 +39,7 @@ from functools import cache, lru_cache
 from hashlib import sha256
 from itertools import islice
 from pathlib import Path
-from time import time
+from time import monotonic, time
 from typing import Any
 
 import msgspec
@@ -73,6 +73,8 @@ _BATCH, _PARTS = 2**18, 512
 """The numbers of bytes and of parts at which buffered output is written. One ``writev`` takes up to 1,024 parts."""
 _EVENTS_PER_BATCH = 128
 """The number of events that are formatted together."""
+_EVENT_SYNC_SECONDS = 2.0
+"""Checkpoints wait for the events to reach the disk at most this often, so that frequent ones become no slower."""
 MAX_SHARED_MEMBER_BYTES = 2**30
 """The maximum size in bytes of a member in an archive that several ranks share."""
 _ENCODER = msgspec.json.Encoder(enc_hook=lambda array: array.tolist())
@@ -99,6 +101,7 @@ class HostFiles:
         self.folder, self.run = folder, run
         self._open: dict[str, int] = {}
         self._unsynced: set[str] = set()
+        self._next_event_sync = 0.0
 
     def log(self, rank: int, event: Mapping[str, Any]) -> None:
         """Append an event of a rank. Arrays become lists, and NaN and infinity become null."""
@@ -137,8 +140,9 @@ class HostFiles:
         )
 
     def sync(self) -> None:
-        """Wait until all events and members are on the disk. Events come first, so that no checkpoint lacks them."""
-        for name in sorted(self._unsynced, key=lambda name: name.endswith(".tar")):
+        """Wait until all members that were added are on the disk. The events are sent first, by ``flush_events``."""
+        self.flush_events(waits_for_disk=monotonic() >= self._next_event_sync)
+        for name in self._unsynced:
             if name in self._open:
                 sync_descriptor(self._open[name])
             else:
@@ -146,6 +150,15 @@ class HostFiles:
                     sync_path(self.folder / name)
         self._unsynced.clear()
         sync_path(self.folder)
+
+    def flush_events(self, waits_for_disk: bool = True) -> None:
+        """Send the events to the file server, if any, by closing their file. That costs nothing on a local disk."""
+        for name in [name for name in self._open if name.endswith(".jsonl")]:
+            if waits_for_disk:
+                sync_descriptor(self._open[name])
+                self._next_event_sync = monotonic() + _EVENT_SYNC_SECONDS
+            self._close_file(name)
+            self._append(name, [b""])  # Opened later, it might come back after another run has deleted it.
 
     def drop(self, select_rounds: Callable[[list[int]], list[int]]) -> None:
         """Delete this host's checkpoints of the rounds that ``select_rounds`` picks from all rounds, given ascending.
@@ -216,7 +229,8 @@ class HostFiles:
             # A pipe without a reader would block.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
             self._open[name] = os.open(self.folder / name, flags, self._mode)
-        self._unsynced.add(name)
+        if name.endswith(".tar"):
+            self._unsynced.add(name)
         written_bytes = os.writev(self._open[name], parts)
         if written_bytes < sum(map(len, parts)):  # The disk is nearly full, or the content is too long for one call.
             for part in parts:

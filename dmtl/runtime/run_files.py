@@ -472,7 +472,7 @@ class RunFiles(Observer):
     def flush(self) -> None:
         """Make all events visible to other hosts. Some file systems send data, or report a quota, only on closing."""
         with translate_write_errors(self.folder):
-            self._files.sync()
+            self._files.flush_events()
             self._files.close()
 
     def finish(self, states: States, influences: Mapping[int, Influence]) -> None:

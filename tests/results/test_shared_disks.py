@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dmtl.formats import host_files
 from dmtl.results.ending import read_ending
 from dmtl.results.files import read_events, read_rank_logs
 from dmtl.runtime.backend import Backend
@@ -55,6 +56,34 @@ def test_a_checkpoint_arrives_after_the_events_up_to_its_round(monkeypatch):
     monkeypatch.setattr(os, "fsync", look_and_sync)
     assert dmtl(*RUN, "--checkpoint-every", "2").code == 0
     assert seen == [{("round", 2)}, {("round", 4)}]
+
+
+@pytest.mark.parametrize(("seconds_per_round", "synced_rounds"), [(0, [1, 6]), (1, [1, 3, 5, 6])])
+def test_frequent_checkpoints_seldom_wait_for_the_events_and_the_end_does(
+    monkeypatch, seconds_per_round, synced_rounds
+):
+    seen, rounds, fsync, save = [], [], os.fsync, RunFiles.save
+
+    def look_and_sync(descriptor):
+        if os.path.realpath(f"/proc/self/fd/{descriptor}").endswith(".jsonl"):
+            seen.append(len(rounds))
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", look_and_sync)
+    monkeypatch.setattr(RunFiles, "save", lambda *arguments: (rounds.append(1), save(*arguments)))
+    monkeypatch.setattr(host_files, "monotonic", lambda: seconds_per_round * len(rounds))
+    assert dmtl(*RUN, "--checkpoint-every", "1").code == 0
+    assert seen == synced_rounds
+
+
+def test_a_run_whose_events_were_deleted_does_not_create_their_file_again(tmp_path):
+    files = host_files.HostFiles(tmp_path, 1)
+    files.log(0, {"event": "start"})
+    files.sync()
+    host_files.remove_old_runs(tmp_path, 2)
+    files.log(0, {"event": "failed"})
+    files.close()
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("has_fsync", [True, False])
