@@ -70,5 +70,7 @@ def test_the_closing_line_leaves_out_the_last_evaluation_of_a_dead_rank(tmp_path
     assert dmtl(*RUN, "--rounds", "20", "--out", str(tmp_path)).code == 0
     (unpacked(tmp_path) / "rank-0002.npz").unlink()
     (tmp_path / format_loss_marker_name(find_last_run_number(tmp_path))).touch()
+    log_file = tmp_path / "rank-0002.jsonl"
+    log_file.write_text("".join(line for line in log_file.read_text().splitlines(True) if '"event": "end"' not in line))
     errors = [read_events(log)[0][-2]["test_rmse"] for rank, log in read_rank_logs(tmp_path).items() if rank != 2]
     assert read_ending(tmp_path, 4, ()).error == f"mean test RMSE of 3 of 4 ranks: {format_number(sum(errors) / 3)}"
