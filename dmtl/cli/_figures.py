@@ -27,7 +27,8 @@ from dmtl.results.report.hindsight import MAX_BYTES
 from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
 from dmtl.study._figures import choose_width, compose_caption, make_figure
-from dmtl.study._plots.drawing import Plot, draw_plot
+from dmtl.study._plots._charts import CHART_TITLES, Sweep, make_chart
+from dmtl.study._plots.drawing import Plot, draw_plot, render_files
 from dmtl.study._plots.sources import Source
 from dmtl.study._results import Result
 from dmtl.study.statistics import Table
@@ -55,6 +56,8 @@ class Request(NamedTuple):
     width: int = 0
     labels: Sequence[str] = ()
     no_baseline: bool = False
+    sweep: Sweep | None = None
+    """The study that is reported, if it is one."""
 
     def read_labels(self, names: Collection[str]) -> dict[str, str]:
         """Return the label of each of the ``names``, which is the name itself unless ``--label NAME=LABEL`` is given.
@@ -82,8 +85,10 @@ class Request(NamedTuple):
         kinds = self.plots or ["convergence"]
         if self.figure and len(kinds) > 1:
             raise ConfigError(f"--figure names one file, and --plot asks for {len(kinds)} figures. Use --out FOLDER.")
-        if (self.metric and "convergence" not in kinds) or (self.along and {"convergence", "gap"}.isdisjoint(kinds)):
-            raise ConfigError(f"--plot {kinds[0]} takes no {'--metric' if self.metric else '--along'}. Leave it out.")
+        if self.metric and {"convergence", *CHART_TITLES}.isdisjoint(kinds):
+            raise ConfigError(f"--plot {kinds[0]} takes no --metric. Leave it out.")
+        if self.along and {"convergence", "gap"}.isdisjoint(kinds):
+            raise ConfigError(f"--plot {kinds[0]} takes no --along. Leave it out.")
         refusals = []
         for kind in kinds:
             paths = [Path(self.figure)] if self.figure else [folder / f"{kind}.png", folder / f"{kind}.pdf"]
@@ -92,6 +97,7 @@ class Request(NamedTuple):
             except ConfigError as error:  # The other figures are still written.
                 refusals.append(str(error))
                 continue
+            print(plot.text, end="", flush=True)
             for sentence in plot.omissions:
                 print_notice(sentence, warning=True)
             print_notice(f"the figure is in {' and '.join(map(str, paths))}")
@@ -140,7 +146,8 @@ class Request(NamedTuple):
             except ConfigError as error:
                 content = b""
                 caption = f"Not drawn: {error}"
-            pictures.append(Picture("paper", "", content, _TITLES.get(kind, "Final results"), caption, caption))
+            title = (_TITLES | CHART_TITLES).get(kind, "Final results")
+            pictures.append(Picture("paper", "", content, title, caption, caption))
         return pictures
 
     def _draw_for_page(self, kind: str, sources: Sequence[Source]) -> tuple[bytes, str]:
@@ -148,8 +155,17 @@ class Request(NamedTuple):
         lacks_curves = any(source.losses and not source.course for source in sources)
         if not self.plots and (lacks_curves or len({source.panel for source in sources}) > _MAX_PAGE_PANELS):
             raise ConfigError(f"it would take long. Ask for it with --plot {kind}.")
-        plot = draw_plot(kind, sources, [".png"], self.metric, self.along or "rounds", self.width)
+        plot = self._draw_plot(kind, sources, [".png"])
         return plot.files[".png"], plot.caption
+
+    def _draw_plot(self, kind: str, sources: Sequence[Source], suffixes: Sequence[str]) -> Plot:
+        """Return a figure of any kind in the formats that the ``suffixes`` name."""
+        if kind not in CHART_TITLES:
+            return draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
+        if not self.sweep:
+            raise ConfigError(f"--plot {kind} draws a study, and these folders are runs. See 'dmtl study --help'.")
+        chart = make_chart(kind, self.sweep, self.width)
+        return Plot(render_files(kind, chart.figure, chart.records, suffixes), chart.caption, (), chart.text)
 
     def _write_plot(
         self, kind: str, sources: Sequence[Source], paths: Sequence[Path], is_limited: bool = False
@@ -167,7 +183,7 @@ class Request(NamedTuple):
                     raise ConfigError(f"the figure's numbers would replace {csv_path}. Give another --figure or --out.")
         suffixes = [path.suffix for path in paths]
         with limit_resources(MAX_BYTES, _PAGE_SECONDS) if is_limited else nullcontext():
-            plot = draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
+            plot = self._draw_plot(kind, sources, suffixes)
         write_figure({path: plot.files[path.suffix] for path in (*paths, csv_path)}, plot.caption)
         return plot
 

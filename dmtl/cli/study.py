@@ -57,6 +57,7 @@ from dmtl.study._planning import (
     read_finished_runs,
     try_plan,
 )
+from dmtl.study._plots._charts import Sweep
 from dmtl.study._plots.sources import arrange_study
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
@@ -300,6 +301,7 @@ def report_study(
     if has_plot or html:
         check_layout(layout, grid.over, with_reference=True)
         sources = arrange_study(path, grid, results, layout)
+        request = request._replace(sweep=Sweep(grid, results, layout, path))
         if has_plot:
             request.write(sources, Path(out or path))
         if html:

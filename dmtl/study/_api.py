@@ -31,6 +31,7 @@ from dmtl.study._folder import finish_folder, keep_former_keys, prepare_folder
 from dmtl.study._imports import find_other_constant
 from dmtl.study._outputs import describe_failures, make_table
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
+from dmtl.study._plots._charts import Chart, Sweep, make_chart
 from dmtl.study._results import Grid, read_format
 from dmtl.study._stated import format_setup
 from dmtl.study._suite import expand_suite
@@ -69,6 +70,7 @@ class StudyResult:
     _grid: Grid = field(init=False)
     _done: Mapping[str, Done] = field(init=False)
     _format: int = field(init=False)
+    _settings: Mapping[str, Mapping[str, Any]] = field(init=False, compare=False)
 
     @property
     def runs(self) -> Any:
@@ -80,7 +82,7 @@ class StudyResult:
         """All notes on the default table, including those that are not printed below the table."""
         return tuple(list_legend(self._tabulate()))
 
-    def summary(self, metric: str = "", **layout: Any) -> Any:
+    def summary(self, metric: str = "", *, kind: str = "", **layout: Any) -> Any:
         """Tabulate the mean of a metric over the honest ranks and the seeds.
 
         Parameters
@@ -88,6 +90,8 @@ class StudyResult:
         metric : str, optional
             A metric among the columns of `runs`, or ``"accuracy"``, ``"auc"`` or ``"log_loss"``. The default is the
             test error, or the AUC if classes are rare.
+        kind : {"breakdown", "spectral-gap"}, optional
+            Return the numbers of that figure of `plot` instead, with its printed table in ``attrs["notes"]``.
         **layout
             The `layout` is that of ``dmtl report``: ``rows=["topology", "algorithm"]``, ``columns="attack"``,
             ``where={"byzantine": ["20%"]}``, ``against={"algorithm": "alone"}`` and ``worst="attack"`` or ``"rank"``.
@@ -104,8 +108,14 @@ class StudyResult:
         ConfigError
             If the study has no such metric, setting or value.
         """
+        pandas = import_optional_module("summary", "pandas", "pandas")
+        if kind:
+            chart = self._make_chart(kind, metric, layout)
+            frame = pandas.DataFrame(chart.records)
+            frame.attrs["notes"] = chart.text.splitlines()
+            return frame
         table = self._tabulate(metric, **layout)
-        frame = import_optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
+        frame = pandas.DataFrame(list_cells(table))
         if not table.parts:
             frame.insert(frame.columns.get_loc("mean"), "metric", table.layout.metric)
         frame.attrs["notes"] = list_legend(table)
@@ -130,13 +140,15 @@ class StudyResult:
         """
         return format_table(self._tabulate(metric, **layout)._replace(notes_file="the attribute 'notes'"), format)
 
-    def plot(self, metric: str = "", **layout: Any) -> Figure:
+    def plot(self, metric: str = "", *, kind: str = "", **layout: Any) -> Figure:
         """Draw the table as a figure for a paper, which needs ``dmtl[report]``.
 
         Parameters
         ----------
         metric : str, optional
             The metric, as for `summary`.
+        kind : {"breakdown", "spectral-gap"}, optional
+            Draw that figure of ``dmtl report --plot`` instead.
         **layout
             The `layout`, as for `summary`.
 
@@ -146,6 +158,8 @@ class StudyResult:
             The means with their intervals, as ratios to learning alone where possible. A study over Byzantine ranks is
             drawn as curves, and one over data sets as the mean place of each row in their rankings.
         """
+        if kind:
+            return self._make_chart(kind, metric, layout).figure
         table = self._tabulate(metric, **layout)
         return make_figure(table, choose_width(table), self._grid.list_results(self._done))
 
@@ -161,14 +175,27 @@ class StudyResult:
         except ConfigError:
             return None
 
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_settings": {}}  # They may hold data and objects of the user's.
+
+    def _make_chart(self, kind: str, metric: str, options: Mapping[str, Any]) -> Chart:
+        """Return a figure of ``dmtl report --plot`` with its numbers."""
+        grid = self._grid._replace(settings=vars(self).get("_settings", {}))
+        return make_chart(kind, Sweep(grid, self._grid.list_results(self._done), self._read_layout(metric, options)))
+
     def _tabulate(self, metric: str = "", **options: Any) -> Table:
         """Return the table of a metric, with the layout ``options`` that `summary` describes."""
+        layout = self._read_layout(metric, options)
+        return make_table(self._grid, self._grid.list_results(self._done), layout, self._format)
+
+    @staticmethod
+    def _read_layout(metric: str, options: Mapping[str, Any]) -> Layout:
         if unknown_options := options.keys() - {"rows", "columns", "where", "against", "worst"}:
             raise ConfigError(
                 f"a table has no option {min(unknown_options)!r}. Give rows, columns, where, against or worst."
             )
         worst_settings = [*map(_get_option_name, _as_list(options.get("worst", ())))]
-        layout = Layout(
+        return Layout(
             tuple(map(_get_option_name, _as_list(options.get("rows", ())))),
             _get_option_name(options.get("columns", "")),
             metric,
@@ -180,7 +207,6 @@ class StudyResult:
             ",".join(name for name in worst_settings if name != "rank"),
             "rank" in worst_settings,
         )
-        return make_table(self._grid, self._grid.list_results(self._done), layout, self._format)
 
 
 def run_study(
@@ -290,6 +316,7 @@ def run_study(
     # As text, the settings hold neither data nor the user's objects.
     setups = {key: format_setup(raw_config) for key, raw_config in grid.settings.items()}
     vars(result).update(_grid=grid._replace(settings=setups), _done=finished_runs, _format=format_version)
+    vars(result).update(_settings=grid.settings)
     return result
 
 

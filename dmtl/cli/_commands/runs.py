@@ -117,7 +117,7 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     "--plot",
     "plots",
     multiple=True,
-    type=_PlotKind(["convergence", "gap", "relations", "features", "trust"]),
+    type=_PlotKind(["convergence", "gap", "relations", "features", "trust", "breakdown", "spectral-gap"]),
     help="Write this figure as PNG and PDF, and its numbers as CSV. May be repeated.",
 )
 @click.option(
@@ -186,7 +186,7 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
         print_notice(
             f"{' and '.join(unused_options)} had no effect, because these folders are runs and no study.", warning=True
         )
-    request = Request(**{name: study[name] for name in Request._fields if study[name]})
+    request = Request(**{name: study[name] for name in Request._fields if study.get(name)})
     print_report(runs, as_json, html, out, everything, request)
 
 

@@ -71,6 +71,8 @@ class Plot(NamedTuple):
     caption: str
     omissions: Sequence[str]
     """Sentences that say which lines were left out, and why."""
+    text: str = ""
+    """The numbers that are printed."""
 
 
 def draw_plot(
@@ -125,13 +127,21 @@ def draw_plot(
                 notes.append(f"{join_first_items([*map(repr, names)], 3)}: {remark}.")
         notes += dict.fromkeys(note for source in sources for note in source.notes)
         notes += omissions
+    return Plot(render_files(kind, figure, records, suffixes), " ".join(notes), omissions)
+
+
+def render_files(kind: str, figure: Figure, records: Records, suffixes: Sequence[str]) -> dict[str, bytes]:
+    """Return the content of a figure's file for each suffix, and its numbers under ".csv"."""
+    from matplotlib import rc_context
+
+    with rc_context(PAPER_STYLE):
         fix_layout(figure)
         files = {suffix: render_figure(figure, suffix) for suffix in suffixes}
     table = StringIO()
     writer = csv.writer(table, lineterminator="\n")
     writer.writerow(["plot", *records[0]])
     writer.writerows([kind, *map(escape_csv_cell, record.values())] for record in to_json_value(records))
-    return Plot({**files, ".csv": table.getvalue().encode()}, " ".join(notes), omissions)
+    return {**files, ".csv": table.getvalue().encode()}
 
 
 def _name_line(key: tuple[str, str]) -> str:
