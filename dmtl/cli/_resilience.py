@@ -13,10 +13,9 @@ from typing import NamedTuple
 from dmtl._inputs.text import join_first_items
 from dmtl.cli._console import Line, format_count, format_ranks
 from dmtl.core.types import Needs, Screen
-from dmtl.experiment._defence.draws import find_capacity_in_draws
+from dmtl.experiment._defence.draws import find_worst_case_capacity
 from dmtl.experiment._defence.safeguard import BUILT_IN, describe_defence, name_defence
 from dmtl.experiment.plan import Plan
-from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 
 __all__ = [
@@ -83,22 +82,6 @@ def _group_by_counts(honest_ranks: Sequence[Stand]) -> list[tuple[Stand, list[in
     for counts in honest_ranks:
         groups.setdefault(counts._replace(rank=0), []).append(counts.rank)
     return sorted(groups.items(), key=lambda item: (item[0].capacity - item[0].byzantine, item[0].neighbours))
-
-
-def find_worst_case_capacity(
-    topology: Topology, screen: Screen, changing_graph: ChangingGraph | None = None
-) -> int | None:
-    """Return the largest number of Byzantine ranks whose influence is bounded wherever they are in the graph.
-
-    The result is None if the influence of any number of them is bounded.
-    """
-    capacities = []
-    for rank in range(topology.size):
-        neighbours = len(topology.sources(rank))
-        capacity = find_capacity_in_draws(screen, changing_graph, neighbours)
-        if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
-            capacities.append(capacity)
-    return min(capacities, default=None)
 
 
 def describe_resilience(plan: Plan) -> list[Line]:

@@ -316,7 +316,7 @@ def report_study(
             notes = [*grid.notes, *(note.text for note in comparison)]
             notes += ["The study is unfinished, so cells may lack runs."] * bool(grid.list_missing(results))
             pictures = request.draw_study_pictures(initial_table, results, sources)
-            write_page(scored_results, grid.over, page, pictures, initial_table, notes)
+            write_page(scored_results, grid.over, page, pictures, initial_table, notes, results)
             print(f"page: {page}")
         if has_plot or not figure:
             return

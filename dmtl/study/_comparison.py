@@ -19,10 +19,11 @@ that both rivals have met, since runs of different lengths meet different ones.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from inspect import isfunction
-from itertools import combinations, compress, permutations
+from itertools import combinations, compress, groupby, permutations
 from operator import not_
 from typing import Any, NamedTuple
 
@@ -32,12 +33,15 @@ import numpy as np
 from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.node import Node, NodeState
+from dmtl.core.types import Needs
 from dmtl.experiment._defence.bounds import has_local_start
-from dmtl.experiment._defence.safeguard import format_screens
+from dmtl.experiment._defence.draws import find_worst_case_capacity
+from dmtl.experiment._defence.safeguard import format_screens, has_built_in_screen
+from dmtl.experiment._defence.screen_checks import _has_declared_capacity, is_function
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.specs import BUDGET_KEYS, get_setting_types
 from dmtl.results.report.reader import format_spec
 from dmtl.study._training import BY_CURVATURE, OWN_SOLVER, summarise_training
@@ -49,6 +53,7 @@ __all__ = [
     "Note",
     "Outline",
     "Planned",
+    "describe_capacity",
     "describe_differences",
     "drop_common_settings",
     "has_own_code",
@@ -141,17 +146,19 @@ def outline_config(config: Config, **measurements: Any) -> dict[str, dict[str, s
 
 
 def outline_run(
-    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int, ends: Iterable[Mapping[str, Any]] = ()
+    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int, ends: Mapping[int, Any] | None = None
 ) -> Outline:
     """Return the outline of a run that has ended in ``states`` after the given number of ``rounds``.
 
     Besides the settings, it has the planner's overruling decisions and, if there are ``states``, the training.
-    If other processes have computed the rounds, ``ends`` are their 'end' events.
+    If other processes have computed the rounds, ``ends`` are their 'end' events by rank.
     """
     test = MARKED_TEST_ROWS if plan.config.test and plan.pool.test is not None else plan.config.test
     outline = outline_config(plan.config, rounds=rounds, test=test)
-    calls = [end["screen"] for end in ends if "screen" in end] or [node.rule.summarise_calls() for node in nodes]
-    outline[SCREENING] = _outline_screening(plan, nodes[0], calls)
+    calls = {rank: end["screen"] for rank, end in (ends or {}).items() if "screen" in end}
+    calls = calls or {node.view.rank: node.rule.summarise_calls() for node in nodes}
+    honest_calls = [summary for rank, summary in calls.items() if rank not in plan.byzantine]
+    outline[SCREENING] = _outline_screening(plan, nodes[0], honest_calls) | {"capacity": describe_capacity(plan)}
     if replacements := {
         decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
     }:
@@ -190,6 +197,16 @@ def _outline_screening(plan: Plan, node: Node, calls: Sequence[Mapping[str, Any]
         ):
             screening["trust"] = "missing"  # The last step and classifiers still allow for dropped neighbours.
     return screening
+
+
+def describe_capacity(plan: Plan) -> str:
+    """Return the number of Byzantine ranks that the screen tolerates anywhere in the graph, "any" or "not stated"."""
+    if has_built_in_screen(plan) or plan.algorithm.needs & (Needs.UNSCREENED | Needs.EDGEWISE):
+        return "not stated"
+    if is_function(plan.screen) or not _has_declared_capacity(plan.screen):
+        return "not stated"
+    capacity = find_worst_case_capacity(plan.topology, plan.screen, plan.changing)
+    return "any" if capacity is None else str(capacity)
 
 
 def has_own_code(outline: Outline, key: str) -> bool:
@@ -268,7 +285,7 @@ def _describe_screening(runs: Sequence[Planned]) -> Iterator[Note]:
         screens = dict.fromkeys(_state_budget(run.taken, smallest) for run in selected_runs)
         yield Note(
             f"Cells differ in the budget of their screens: {_describe_values(budgets, other_labels)}. To make them "
-            f"equal, state one for all by setting it in the values of --over, as in {' and '.join(screens)}."
+            f"equal, state one for all, as in {' and '.join(screens)}; but errors rise where it is too small."
         )
     selected_runs, other_labels = select_runs(_has_more_copies)
     if selected_runs:
@@ -318,11 +335,25 @@ def _has_other_screen(run: Planned, rival: Planned) -> bool:
 def _has_more_copies(run: Planned, rival: Planned) -> bool:
     """Return whether a run's screen got more copies of the own vector than a rival's, in a case that both have met."""
     rival_copies = rival.taken.get(SCREENING, {})
+    if _has_counted_attackers(run.taken):
+        return False
     return any(
         int(copies) > int(rival_copies.get(case, rival_copies.get("any", copies)))
         for case, copies in run.taken.get(SCREENING, {}).items()
-        if case != "trust"
+        if case not in ("trust", "capacity")
     )
+
+
+def _has_counted_attackers(outline: Outline) -> bool:
+    """Return whether release 0.21.0 has recorded the messages that rushing attackers lack on perfect links."""
+    attack = outline.get(_ATTACKERS, {}).get("attack", "")
+    if "capacity" in outline.get(SCREENING, ()) or attack not in BUILTIN["attack"] or _has_faulty_links(outline):
+        return False
+    return bool(getattr(find_component("attack", attack), "rushing", False))
+
+
+def _has_faulty_links(outline: Outline) -> bool:
+    return any(outline[_RUN_OWNER].get(key, _ABSENT) != _ABSENT for key in ("link", "time_varying", "splits", "join"))
 
 
 def _has_other_trust(run: Planned, rival: Planned) -> bool:
@@ -335,11 +366,8 @@ def _has_unknown_treatment(run: Planned, rival: Planned) -> bool:
     """Return whether a user's screen has a rival, messages or trust could matter, and a record of them is lacking."""
     if (SCREENING in run.taken and SCREENING in rival.taken) or not has_own_code(run.taken, "screen"):
         return False
-    has_faults = any(
-        run.taken[_RUN_OWNER].get(key, _ABSENT) != _ABSENT for key in ("link", "time_varying", "splits", "join")
-    )
     reads_trust = any(settings.get("strength") == "auto" for settings in run.taken.values())
-    return _has_other_screen(run, rival) and (has_faults or reads_trust or _ATTACKERS in run.taken)
+    return _has_other_screen(run, rival) and (_has_faulty_links(run.taken) or reads_trust or _ATTACKERS in run.taken)
 
 
 def _advise_equal_steps(owner: str, key: str, values: Sequence[tuple[Planned, str]]) -> str:
@@ -539,4 +567,19 @@ def _name_cells(cells: Sequence[_Cell], texts: Mapping[_Cell, str]) -> str:
                     cell,
                 )
             )
-    return _OR.join(" and ".join(f"{name}={value}" for name, value in part) for part in parts)
+    counts = defaultdict[_Cell, list[int]](list)
+    for part in parts:  # Parts that differ only in their last integer are named together.
+        name, value = next((label for label in reversed(part) if re.fullmatch(r"0|[1-9]\d{0,17}", label[1])), ("", ""))
+        counts[tuple((key, "" if key == name else label) for key, label in part)] += [int(value)] if name else []
+    return _OR.join(
+        " and ".join(f"{name}={value or _format_ranges(numbers)}" for name, value in part)
+        for part, numbers in counts.items()
+    )
+
+
+def _format_ranges(numbers: Iterable[int]) -> str:
+    """Return integers as they are written in ``--over``, such as "1..3,8"."""
+    runs = [
+        [number for _, number in run] for _, run in groupby(enumerate(sorted(numbers)), lambda pair: pair[1] - pair[0])
+    ]
+    return ",".join(f"{run[0]}..{run[-1]}" if run[1:] else str(run[0]) for run in runs)

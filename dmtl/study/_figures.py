@@ -38,6 +38,7 @@ from dmtl.results.report.lettering import escape_label
 from dmtl.study._comparison import Note
 from dmtl.study._heat_map import HEAT_MAP_KEY, draw_heat_map, needs_heat_map
 from dmtl.study._results import Result
+from dmtl.study._scored_ranks import RATES
 from dmtl.study.statistics import (
     ALONE,
     METHOD_SETTINGS,
@@ -51,6 +52,7 @@ from dmtl.study.statistics import (
 from dmtl.study.tables import (
     BEYOND_GUARANTEE_TEXT,
     PERSONALISED_TEXT,
+    RUINED_TEXT,
     UNCONVERGED_TEXT,
     can_rank_over_data_sets,
     describe_shortfall,
@@ -76,6 +78,7 @@ _AMOUNT = re.compile(r"[\d.]+ ?%?|none")
 """A value of ``byzantine`` that says how many ranks attack, and not which."""
 _PERSONALISED_SUFFIX = " (personalised)"
 _POWERLESS_LABEL = "the attack could not act"
+_RUIN_STYLE: Mapping[str, Any] = {"marker": "+", "color": "red", "ms": 11, "ls": "", "label": "hides ruined ranks"}
 _SEED_STYLE: Mapping[str, Any] = {"s": 9, "alpha": 0.45, "linewidths": 0}
 _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
@@ -193,8 +196,7 @@ def has_common_unit(metric: str, varied_settings: Iterable[str]) -> bool:
 
     They can if the metric is a rate, or if none of these settings concerns the data, the targets or the loss.
     """
-    is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success", "test_auc")
-    return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied_settings)
+    return metric in RATES or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied_settings)
 
 
 def compose_caption(table: Table) -> str:
@@ -236,6 +238,12 @@ def compose_caption(table: Table) -> str:
         f"{names[key]} [{format_number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None
     ]:
         notes.append(f"{PERSONALISED_TEXT.capitalize()}: {', '.join(personalised_names)}.")
+    if ruined_names := [
+        f"{names[key]} ({format_number(cell.all_honest)})"
+        for key, cell in table.cells.items()
+        if cell.all_honest is not None
+    ]:
+        notes.append(f"In brackets is {RUINED_TEXT}: {join_first_items(ruined_names, 12)}.")
     incomplete_names = [
         f"{names[position]} ({shortfall})"
         for position, cell in table.cells.items()
@@ -271,12 +279,15 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
             axes.set_xlim(-0.5, len(positions) - 0.5)
         for row in (row for row in table.rows if layout.get_group(row) == panel):
             cells = {column: table.cells[row, column] for column in positions if (row, column) in table.cells}
-            points = [(positions[column], cell.mean, cell.spread, cell.beyond) for column, cell in cells.items()]
+            points = [
+                (positions[column], cell.mean, cell.spread, cell.beyond, cell.all_honest is not None)
+                for column, cell in cells.items()
+            ]
             ceiling = _find_ceiling(part)
             ratios = [
                 _list_seed_ratios([cells[column]], ceiling) for column in sorted(cells, key=positions.__getitem__)
             ]
-            _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ratios, ceiling, labels[row], lines, is_named)
+            _draw_line(axes, np.array(sorted(points)).reshape(-1, 5), ratios, ceiling, labels[row], lines, is_named)
         axes.set_xlabel("Byzantine ranks" if is_named else "Byzantine ranks, %")
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(alpha=0.3, linewidth=0.5)
@@ -357,10 +368,10 @@ def _draw_line(
     Points above the ``ceiling`` become marks at the top edge. With ``is_named`` the points stand above names, which
     have no order, and are not joined.
 
-    Each row of ``points`` has the Byzantine share, the mean, half its interval, and a flag for the ring that marks a
-    cell beyond the guarantee. ``ratios`` has the values of the single seeds of each point, if any.
+    Each row of ``points`` has the Byzantine share, the mean, half its interval, and flags for a cell beyond the
+    guarantee and for ruined ranks that it leaves out. ``ratios`` has the values of the single seeds of each point.
     """
-    shares, means, spreads, rings = points.T
+    shares, means, spreads, rings, ruins = points.T
     if label == ALONE:
         if is_named:  # Each name gets a level line of its own.
             shares = np.add.outer(shares, [-0.4, 0.4, np.nan]).ravel()
@@ -390,6 +401,8 @@ def _draw_line(
     if any(ratios):
         axes.scatter(np.repeat(shares, [*map(len, ratios)]), np.concatenate(ratios), color=colour, **_SEED_STYLE)
     draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
+    if ruins.any():
+        axes.plot(shares[ruins > 0], means[ruins > 0], **_RUIN_STYLE)
     if is_off_scale.any():
         edge_style: dict[str, Any] = {"transform": axes.get_xaxis_transform(), "clip_on": False}
         axes.plot(shares[is_off_scale], np.ones(is_off_scale.sum()), "x", color=colour, markersize=4, **edge_style)
@@ -453,6 +466,8 @@ def _draw_point_panel(axes: Axes, table: Table, width: float) -> None:
         )
         rings = np.array([cell.beyond for cell in cells])
         draw_rings(axes, means[rings], heights[rings], colour)
+        if ruins := [position for position, cell in enumerate(cells) if cell.all_honest is not None]:
+            axes.plot(means[ruins], heights[ruins], **_RUIN_STYLE)
         if idle := [position for position, cell in enumerate(cells) if cell.powerless]:
             axes.plot(means[idle], heights[idle], "kx", markersize=7, markeredgewidth=0.7, label=_POWERLESS_LABEL)
         edge_style: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": colour}

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from dmtl.study._results import Result
+from dmtl.study._results import COST_METRICS, Result
 from dmtl.study.statistics import Row, Table, get_metric_sign, is_significant_after_holm
 
 __all__ = ["restore_former_stars"]
@@ -27,6 +27,8 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
 
     layout = table.layout
     if layout.where or layout.against or layout.worst or layout.worst_rank or len(layout.rows) != 1:
+        return table
+    if layout.metric in COST_METRICS:  # Such a study has not stored the goals of its runs.
         return table
     sign = get_metric_sign(layout.metric)
     errors = defaultdict[tuple[Row, str], dict[tuple[object, ...], float]](dict)

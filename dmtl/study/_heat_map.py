@@ -69,4 +69,5 @@ def _format_cell(cell: Cell) -> str:
         return "failed" if cell.failed else ""
     if np.isinf(cell.mean):
         return "diverged"
-    return format_number(cell.mean) + ("†" if cell.beyond else "")
+    all_honest = "" if cell.all_honest is None else f" ({format_number(cell.all_honest)})"
+    return format_number(cell.mean) + all_honest + ("†" if cell.beyond else "")

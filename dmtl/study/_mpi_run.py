@@ -178,7 +178,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
         following=[{name: row[name] for name in FOLLOWING_METRICS} for row in following_rows],
         is_variant=is_screened_variant(plan.config.algorithm),
         unconverged=bool(unfinished_warning or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
-        taken=outline_run(plan, finished_nodes, states, rounds, events["end"].values()),
+        taken=outline_run(plan, finished_nodes, states, rounds, events["end"]),
     )
     return add_evidence(run, plan, nodes, read_message_use(folder))
 

@@ -111,11 +111,13 @@ def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_ver
     is_attack_open = not (layout.columns or layout.worst or "attack" in (*layout.rows, *layout.where, *layout.against))
     is_condensed = grid.has_suite and is_attack_open and "byzantine" not in grid.over
     layout = layout._replace(columns="attack") if is_condensed else layout
+    has_open_columns = not layout.columns
     layout = _complete_layout(grid, layout, bool(choose_metrics_by_data(results, layout)))
     same_ranks = format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
     table = summarise_results(results, grid.over, layout, same_ranks, grid.list_missing(results))
     if may_join_graphs:
         table = _let_graphs_compete(table, layout, grid, results)
+    table = table._replace(may_transpose=has_open_columns and layout.columns == "byzantine")
     notes = [Note(text, is_essential=False) for text in grid.notes]
     if grid.corrections:
         notes.append(Note(f"An earlier release began this study. {_CORRECTED_STUDY}"))

@@ -6,22 +6,31 @@ first whatever their number, so the placements of the attackers are nested. The 
 the most attackers are then honest in all runs, and only they are scored. Placements that follow the graph are nested
 only within one graph, and worst cuts need not be nested at all. Runs that compete for a star are then scored on the
 ranks that are honest in all of them, if these are at least half of the fewest honest ranks. Otherwise none gets a star.
+
+The ranks that are left out are often the ones that an attack has ruined, so ``has_hidden_ruin`` looks at them too.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from math import inf
+from statistics import fmean
 
 from dmtl.results._defence_table import name_tasks
 from dmtl.study._comparison import Note
-from dmtl.study._results import Result
+from dmtl.study._results import COST_METRICS, Ranks, Result
 
 __all__ = ["count_scored_ranks", "describe_scored_ranks", "match_competitors", "restrict_to_common_ranks"]
 
-_MATCHED_SETTINGS = ("byzantine", "attack", "poison", "algorithm", "screen")
+THREAT_SETTINGS = ("byzantine", "attack", "poison")
+_MATCHED_SETTINGS = (*THREAT_SETTINGS, "algorithm", "screen")
 """The settings in which matched runs may differ, if the attackers' placements are not nested in the whole study."""
 _MAX_NAMES = 12
+RATES = ("test_error", "held_out_error", "accuracy", "backdoor_success", "test_auc")
+"""The metrics that lie between 0 and 1, so that their ratios say little."""
+_RUINOUS_RISE = 0.25
+"""The rise of a rate that ruins a rank. Any other error must double."""
 _OTHER_TASKS = "competing cells have different tasks or numbers of ranks"
 _TOO_FEW_RANKS = "competing cells share less than half of their honest ranks. Compare fewer cells, by --where"
 
@@ -41,7 +50,7 @@ def restrict_to_common_ranks(results: Sequence[Result]) -> list[Result]:
 
 
 def match_competitors(
-    results: Sequence[Result], make_key: Callable[[Result], Hashable]
+    results: Sequence[Result], make_key: Callable[[Result], Hashable], may_narrow: bool = True
 ) -> tuple[list[Result], list[Result], list[Note]]:
     """Score the runs with equal keys on the same ranks. Return all runs, those that could not be matched, and notes."""
     matched_results = list(results)
@@ -55,18 +64,61 @@ def match_competitors(
             continue
         common_ranks = set.intersection(*(set(run.ranks) for run in runs))
         has_same_tasks = len({run.tasks for run in runs}) == 1
-        if has_same_tasks and 2 * len(common_ranks) >= min(len(run.ranks) for run in runs):
+        if may_narrow and has_same_tasks and 2 * len(common_ranks) >= min(len(run.ranks) for run in runs):
             for index in group:
                 matched_results[index] = _select_ranks(results[index], common_ranks)
             scored_names.setdefault(name_tasks(sorted(common_ranks), dict(runs[0].tasks), _MAX_NAMES), runs[0].seed)
         else:
             unmatched_results += runs
-            reasons[_TOO_FEW_RANKS if has_same_tasks else _OTHER_TASKS] = None
+            reason = _TOO_FEW_RANKS if may_narrow else "competing cells have different honest ranks"
+            reasons[reason if has_same_tasks else _OTHER_TASKS] = None
     notes = [Note(f"No star is given where {reason}.") for reason in reasons]
     for index, (listing, seed) in enumerate(scored_names.items()):
         scope = f", such as {listing} on seed {seed}" if len(scored_names) > 1 else f": {listing}"
         notes.append(Note(f"Competing cells score only the ranks that are honest in all of them{scope}.", not index))
     return matched_results, unmatched_results, notes
+
+
+def get_metric_sign(metric: str) -> int:
+    """Return 1 for a metric of which less is better, and -1 for the others."""
+    return -1 if metric.endswith(("r2", "accuracy", "auc", "trust_honest")) else 1
+
+
+def extract_errors(ranks: Ranks, metric: str) -> dict[int, float]:
+    """Return the metric of each rank, or 1 minus it if more is better. A value that was not finite is infinite."""
+    values = {rank: metrics[metric] for rank, metrics in ranks.items() if metric in metrics}
+    sign = get_metric_sign(metric)
+    return {rank: inf if value is None else (sign < 0) + sign * value for rank, value in values.items()}
+
+
+def find_unattacked_ranks(results: Sequence[Result]) -> list[Ranks]:
+    """Return for each run the ranks of the run that differs only in having no attackers, or else no ranks."""
+    keys = [
+        (run.seed, *(label for name, label in run.settings.items() if name not in THREAT_SETTINGS)) for run in results
+    ]
+    ranks_by_key = {key: run.ranks for key, run in zip(keys, results, strict=True) if run.ranks and not run.share}
+    return [ranks_by_key.get(key, {}) for key in keys]
+
+
+def has_hidden_ruin(result: Result, scored_result: Result, unattacked_ranks: Ranks, metric: str) -> bool:
+    """Return whether an honest rank that is not scored is far worse than the scored ones, and than it has to be.
+
+    A task may just be hard. So the rank must also be far worse than alone and without attack, or, where neither is
+    known, than every scored rank.
+    """
+    if len(scored_result.ranks) == len(result.ranks) or metric in COST_METRICS or metric.startswith("trust_"):
+        return False
+    scored_errors = [*extract_errors(scored_result.ranks, metric).values()] or [inf]
+    baselines = [extract_errors(ranks, metric) for ranks in (result.alone, unattacked_ranks)]
+    mean_error = fmean(scored_errors)
+    for rank, error in extract_errors(result.ranks, metric).items():
+        own_errors = [baseline[rank] for baseline in baselines if rank in baseline]
+        reference = max(mean_error, *(own_errors or scored_errors))
+        if rank not in scored_result.ranks and error > reference + (
+            _RUINOUS_RISE if metric in RATES else abs(reference)
+        ):
+            return True
+    return False
 
 
 def describe_scored_ranks(results: Sequence[Result], scored_results: Sequence[Result]) -> list[Note]:

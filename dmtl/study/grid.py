@@ -21,6 +21,7 @@ __all__ = ["Study", "generate_combinations", "name_setting", "parse_over", "read
 
 _RESERVED_SETTINGS = ("out", "name", "overwrite", "resume", "seed", "checkpoint_every", "trace")
 """The settings that the study chooses itself, and that the user must not give."""
+_MAX_RANGE = 1000
 
 
 class Study(NamedTuple):
@@ -100,7 +101,20 @@ def _read_lists(entries: Sequence[Entry]) -> dict[str, list[str]]:
     for index, ranks in enumerate(lists.get("byzantine", ())):
         if isinstance(ranks, list):  # Without a comma, one rank would be read as a count.
             lists["byzantine"][index] = ",".join(map(str, ranks)) + "," * (len(ranks) == 1) or "0"
-    return {name: [*map(str, values)] for name, values in lists.items()}
+    return {name: _expand_ranges([*map(str, values)]) for name, values in lists.items()}
+
+
+def _expand_ranges(values: Sequence[str]) -> list[str]:
+    """Return the values with each range of integers written out, as in ``0..7``, ``1..3@hubs`` or ``krum:f=1..3``."""
+    expanded_values = []
+    for value in values:
+        if not (match := re.fullmatch(r"((?:.*[:=])?)(\d{1,18})\.\.(\d{1,18})([,+)@].*|/[a-z].*|)", value)):
+            expanded_values.append(value)
+        elif 0 < len(numbers := range(int(match[2]), int(match[3]) + 1)) <= _MAX_RANGE:
+            expanded_values += _expand_ranges([f"{match[1]}{number}{match[4]}" for number in numbers])
+        else:
+            raise ConfigError(f"the range in {value!r} must rise, and have at most {_MAX_RANGE} values, as in 0..7.")
+    return expanded_values
 
 
 def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[str]]:
@@ -131,7 +145,7 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
                 raise ConfigError(
                     f"{option} {text!r} does not say to which values {tail!r} belongs. Write each in full: {full_form}."
                 )
-        values_by_setting.setdefault(name, []).extend(parts)
+        values_by_setting.setdefault(name, []).extend(_expand_ranges(parts))
     return values_by_setting
 
 

@@ -11,7 +11,8 @@ import numpy as np
 from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
-from dmtl.study._results import COST_METRICS, Result
+from dmtl.study._results import COST_METRICS, Ranks, Result
+from dmtl.study._scored_ranks import find_unattacked_ranks, has_hidden_ruin
 from dmtl.study.statistics import CONFIDENCE_LEVEL, Layout, Table, collect_metric_names, combine_ranks, get_metric_sign
 from dmtl.study.tables import format_html
 
@@ -29,10 +30,12 @@ def write_page(
     pictures: Sequence[Picture] = (),
     table: Table | None = None,
     notes: Sequence[str] = (),
+    whole_results: Sequence[Result] = (),
 ) -> None:
     """Write a page that first shows the ``table``, and builds other tables from the mean and worst rank of each run.
 
-    The ``notes`` on the whole study appear below these other tables.
+    The ``notes`` on the whole study appear below these other tables. ``whole_results`` are the same runs with the
+    honest ranks that are not scored.
     """
     from scipy.special import stdtrit
 
@@ -42,6 +45,7 @@ def write_page(
     )
     names.sort(key=lambda name: not (table and name == table.get_metric(*next(iter(table.cells)))))
     baseline_names = [name for name in names if name not in COST_METRICS]
+    whole_results = whole_results or results
     entries = [
         {
             "seed": result.seed,
@@ -50,12 +54,13 @@ def write_page(
             "unconverged": result.unconverged,
             "diverged": not (result.ranks or result.failed),
             "failed": result.failed,
-            **_summarise_ranks(result, names),
-            "alone": _summarise_ranks(result._replace(ranks=result.alone), baseline_names)
+            "ruined": [name for name in names if has_hidden_ruin(whole, result, unattacked, name)],
+            **_summarise_ranks(result.ranks, whole.ranks, names),
+            "alone": _summarise_ranks(result.alone, whole.alone, baseline_names)
             if result.ranks and result.alone
             else None,
         }
-        for result in results
+        for result, whole, unattacked in zip(results, whole_results, find_unattacked_ranks(whole_results), strict=True)
     ]
     maximised_metrics = [name for name in names if get_metric_sign(name) < 0]
     quantiles = stdtrit(np.arange(1, MAX_SEEDS), (1 + CONFIDENCE_LEVEL) / 2).tolist()
@@ -66,6 +71,7 @@ def write_page(
                 "runs": entries,
                 "metrics": names,
                 "gains": maximised_metrics,
+                "costs": COST_METRICS,
                 "quantiles": quantiles,
                 "notes": notes,
             }
@@ -80,16 +86,16 @@ def write_page(
         path.write_text(text, encoding="utf-8")
 
 
-def _summarise_ranks(result: Result, names: Sequence[str]) -> dict[str, dict[str, float | None]]:
-    """Return the mean ("metrics") and the "worst" value of each metric over the honest ranks of a run."""
+def _summarise_ranks(scored: Ranks, honest: Ranks, names: Sequence[str]) -> dict[str, dict[str, float | None]]:
+    """Return each metric's mean over the scored ranks ("metrics"), and its "worst" value over all honest ones."""
     return {
-        key: {name: _combine_rank_values(result, Layout((), metric=name, worst_rank=key == "worst")) for name in names}
-        for key in ("metrics", "worst")
+        key: {name: _combine_rank_values(ranks, Layout((), metric=name, worst_rank=key == "worst")) for name in names}
+        for key, ranks in (("metrics", scored), ("worst", honest))
     }
 
 
-def _combine_rank_values(result: Result, layout: Layout) -> float | None:
+def _combine_rank_values(ranks: Ranks, layout: Layout) -> float | None:
     """Return a run's mean or worst value over its honest ranks, or None if there is none or one of them is None."""
-    values = [metrics[layout.metric] for metrics in result.ranks.values() if layout.metric in metrics]
+    values = [metrics[layout.metric] for metrics in ranks.values() if layout.metric in metrics]
     finite_values = [value for value in values if value is not None]
     return combine_ranks(finite_values, layout) if finite_values and len(finite_values) == len(values) else None

@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from dmtl.core.errors import ConfigError
+from dmtl.experiment.termination import SCORES, SETTLED, STALLED, STEADY
 from dmtl.results._metric import (
     AUC,
     METRIC_SYNONYMS,
@@ -29,6 +30,9 @@ from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Resu
 from dmtl.study._scored_ranks import (
     count_scored_ranks,
     describe_scored_ranks,
+    find_unattacked_ranks,
+    get_metric_sign,
+    has_hidden_ruin,
     match_competitors,
     restrict_to_common_ranks,
 )
@@ -64,6 +68,10 @@ METHOD_SETTINGS = ("algorithm", "screen")
 """The settings that make a method. Rows that differ only in these compete with each other."""
 ALONE = "alone"
 """The label of the baseline of learning alone."""
+_COST_NOTE = Note(
+    "Costs get no star unless all runs reached one goal, such as --stop gap=1e-6. For the costs to a common distance "
+    "from the minimiser, see --plot spectral-gap."
+)
 
 Row = tuple[str, ...]
 """The values of the settings that make the rows."""
@@ -105,6 +113,8 @@ class Cell(NamedTuple):
     """Whether the attack had no way to act in any of its runs."""
     missing: int = 0
     """The number of its runs that are still to come, if it takes the worst or the mean of several combinations."""
+    all_honest: float | None = None
+    """The mean over all its honest ranks, if one that the table does not score is ruined."""
 
     def average_pairs(self) -> NDArray[np.float64]:
         """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
@@ -188,6 +198,8 @@ class Table(NamedTuple):
     """The table with a column for each attack, which is drawn in place of this one."""
     is_narrowed: bool = False
     """Whether competing cells have different attackers, and score only the ranks that are honest in all of them."""
+    may_transpose: bool = False
+    """Whether the columns are counts of Byzantine ranks by default, so that the text may have them as rows."""
 
     def get_metric(self, row: Row, column: str) -> str:
         """Return the metric of a cell."""
@@ -231,26 +243,27 @@ def summarise_results(
         row, column = layout.locate(result.settings)
         return layout.get_group(row), column
 
-    scored_results = nested_results = restrict_to_common_ranks(compared_results) if same_ranks else compared_results
+    may_narrow = same_ranks and not layout.worst_rank
+    scored_results = nested_results = restrict_to_common_ranks(compared_results) if may_narrow else compared_results
     unmatched_results: list[Result] = []
     matching_notes: list[Note] = []
     if same_ranks:
         scored_results, unmatched_results, matching_notes = match_competitors(
-            nested_results, lambda run: (make_contest_key(run), _make_pairing_key(run.settings, run.seed, layout))
+            nested_results,
+            lambda run: (make_contest_key(run), _make_pairing_key(run.settings, run.seed, layout)),
+            may_narrow,
         )
-    metrics = choose_metrics_by_data(compared_results, layout)
-    if metrics and "data" in (*layout.rows, layout.columns):
-        parts = {
-            data: _tabulate_metric(
-                [result for result in scored_results if result.settings["data"] == data],
-                over,
-                layout._replace(where={**layout.where, "data": [data]}),
-            )
-            for data in metrics
-        }
-        table = _join_parts(parts, _build_table(scored_results, over, layout._replace(metric="loss")))
-    else:
-        table = _tabulate_metric(scored_results, over, layout)
+    table = _tabulate(scored_results, over, layout)
+    unattacked_ranks = dict(zip(map(id, results), find_unattacked_ranks(results), strict=True))
+    ruined_positions = {
+        position
+        for run, scored_run in zip(compared_results, scored_results, strict=True)
+        if (position := layout.locate(run.settings)) in table.cells
+        and layout.includes(run)
+        and has_hidden_ruin(run, scored_run, unattacked_ranks[id(run)], table.get_metric(*position))
+    }
+    if ruined_positions:
+        table = _mark_ruin(table, _tabulate(compared_results, over, layout), ruined_positions)
     notes = [
         *describe_setup(compared_results, over),
         *table.notes,
@@ -258,6 +271,9 @@ def summarise_results(
         *matching_notes,
     ]
     unfair_contests = {*map(make_contest_key, unmatched_results)}
+    if table.layout.metric in COST_METRICS and (aimless_contests := _find_aimless_contests(compared_results, layout)):
+        unfair_contests |= aimless_contests
+        notes.append(_COST_NOTE)
     gaps = _count_missing_runs(results, missing_runs, layout)
     unfair_contests |= {(layout.get_group(row), column) for row, column in gaps}
     cells = {
@@ -268,6 +284,44 @@ def summarise_results(
     }
     scored = count_scored_ranks(compared_results, scored_results)
     return table._replace(cells=cells, notes=notes, scored=scored, is_narrowed=scored_results != nested_results)
+
+
+def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
+    """Return the table of the results, in which data sets have their own metrics if the layout sets them apart."""
+    metrics = choose_metrics_by_data(results, layout)
+    if not (metrics and "data" in (*layout.rows, layout.columns)):
+        return _tabulate_metric(results, over, layout)
+    parts = {
+        data: _tabulate_metric(
+            [result for result in results if result.settings["data"] == data],
+            over,
+            layout._replace(where={**layout.where, "data": [data]}),
+        )
+        for data in metrics
+    }
+    return _join_parts(parts, _build_table(results, over, layout._replace(metric="loss")))
+
+
+def _mark_ruin(table: Table, whole_table: Table, positions: set[tuple[Row, str]]) -> Table:
+    """Return the table in which these cells lose their star, and also have their mean in ``whole_table``."""
+    cells = {
+        position: cell._replace(best=False, all_honest=whole_table.cells[position].mean)
+        for position, cell in table.cells.items()
+        if position in positions and np.isfinite(cell.mean)
+    }
+    parts = {data: _mark_ruin(part, whole_table, positions) for data, part in table.parts.items()}
+    return table._replace(cells={**table.cells, **cells}, parts=parts)
+
+
+def _find_aimless_contests(results: Sequence[Result], layout: Layout) -> set[tuple[Row, str]]:
+    """Return each group and column whose runs have not all reached the same stated goal."""
+    goals = defaultdict[tuple[Row, str], set[str]](set)
+    for run in (run for run in results if run.ranks and layout.includes(run)):
+        row, column = layout.locate(run.settings)
+        stop = run.setup.get("stop", "")
+        is_reached = stop.partition("=")[0].strip() not in (SCORES, SETTLED, STALLED, STEADY) and not run.unconverged
+        goals[layout.get_group(row), column].add(stop * is_reached)
+    return {contest for contest, stops in goals.items() if len(stops) > 1 or "" in stops}
 
 
 def _count_missing_runs(
@@ -778,11 +832,6 @@ def combine_ranks(values: Sequence[float], layout: Layout) -> float:
     """Return the mean of the values of a run's honest ranks, or the worst if the layout asks for that."""
     sign = get_metric_sign(layout.metric)
     return float(sign * np.max(sign * np.array(values)) if layout.worst_rank else np.mean(values))
-
-
-def get_metric_sign(metric: str) -> int:
-    """Return 1 for a metric of which less is better, and -1 for the others."""
-    return -1 if metric.endswith(("r2", "accuracy", "auc", "trust_honest")) else 1
 
 
 def _average_by_seed(sample: _Sample) -> list[float]:

@@ -10,7 +10,7 @@ which is ``alone_mean`` in CSV.
 
 The mark (!) means that at least one run has no guarantee, and (u) that at least one has not converged. In LaTeX they
 are a dagger and a double dagger, and in CSV the columns ``beyond_guarantee`` and ``unconverged``. A number in brackets
-is the error before personalising, which is ``method_mean`` in CSV.
+is the error before personalising, which is ``method_mean`` in CSV. The number after "all:" is ``all_honest_mean``.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ __all__ = [
     "BEYOND_GUARANTEE_TEXT",
     "FORMATS",
     "PERSONALISED_TEXT",
+    "RUINED_TEXT",
     "UNCONVERGED_TEXT",
     "can_rank_over_data_sets",
     "condense_notes",
@@ -65,6 +66,7 @@ BEYOND_GUARANTEE_TEXT = "beyond the guarantee of the screen or method"
 """The meaning of the mark "(!)" in a cell."""
 UNCONVERGED_TEXT = "not converged in at least one of the runs"
 PERSONALISED_TEXT = "personalised by a last step; in brackets, the method's own models"
+RUINED_TEXT = "the mean over all honest ranks, since one that is not scored is ruined"
 _MARKS = {
     "beyond": ("(!)", f"{BEYOND_GUARANTEE_TEXT} in at least one of the runs"),
     "unconverged": ("(u)", UNCONVERGED_TEXT),
@@ -116,6 +118,8 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
             entries.append((sign, f"{meaning}."))
     if any(cell.own is not None for cell in cells):
         entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
+    if any(cell.all_honest is not None for cell in cells):
+        entries.append(("all", f"{RUINED_TEXT}. Such a cell gets no star."))
     if any(cell.best for cell in cells):
         group_settings = " and ".join(layout.get_group(layout.rows))
         rivals_text = f" with the same {group_settings}" if group_settings else ""
@@ -236,6 +240,7 @@ class _CellText(NamedTuple):
     marks: tuple[str, ...] = ()
     alone: str = ""
     worst: str = ""
+    all_honest: str = ""
 
     def join(self, sign: str = "+-") -> str:
         """Return the mean with its interval."""
@@ -243,7 +248,7 @@ class _CellText(NamedTuple):
 
     def list_remarks(self, escape_text: Callable[[str], str] = texts.escape_controls) -> list[str]:
         """Return the texts after the interval: the unpersonalised mean, the missing runs and the marks, if any."""
-        gaps = [f"({text})" for text in (escape_text(self.worst), self.shortfall, self.alone) if text]
+        gaps = [f"({text})" for text in (self.all_honest, escape_text(self.worst), self.shortfall, self.alone) if text]
         return [*[f"[{self.own}]"] * bool(self.own), *gaps, *self.marks]
 
 
@@ -263,9 +268,9 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
         unpersonalised_mean = "" if cell.own is None else _format_number(cell.own)
         has_own_baseline = shortfall and not isnan(cell.alone) and cell.alone not in shown_baselines
         alone = f"{ALONE}: {_format_number(cell.alone)}" if has_own_baseline else ""
-        return _CellText(
-            mean, _format_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks, alone, worst
-        )
+        all_honest = "" if cell.all_honest is None else f"all: {_format_number(cell.all_honest)}"
+        spread = _format_spread(cell.spread, mean)
+        return _CellText(mean, spread, cell.best, unpersonalised_mean, shortfall, marks, alone, worst, all_honest)
 
     return [[format_cell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
 
@@ -298,16 +303,57 @@ def _format_text(table: Table) -> str:
     """Return the table in the first arrangement that fits the terminal, or else in several parts.
 
     To save width, the conditions under which methods compete become headings, and then intervals move to a second line.
+    Counts of Byzantine ranks that still do not fit become the rows, if that is shorter.
     """
+    body = _fit_body(table)
+    lines = list_legend(table) + [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
+    if (
+        table.may_transpose
+        and "\n\n" in body
+        and (turned := _fit_body(_transpose(table))).count("\n") < body.count("\n")
+    ):
+        body = turned
+        lines = [line.replace("*: best in its column", "*: best in its row") for line in lines]
+    notes = "".join(f"{wrap_to_terminal(texts.escape_controls(line), '  ')}\n" for line in lines)
+    return f"{body}\n\n{notes}"
+
+
+def _fit_body(table: Table) -> str:
     arrangements = [
         _arrange_body(table, has_headings, is_stacked) for is_stacked, has_headings in product((False, True), repeat=2)
     ]
     fitting_bodies = (
         body for body in arrangements if "\n\n" not in body and _measure_width(body) <= get_terminal_width()
     )
-    lines = list_legend(table) + [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
-    notes = "".join(f"{wrap_to_terminal(texts.escape_controls(line), '  ')}\n" for line in lines)
-    return f"{next(fitting_bodies, arrangements[-1])}\n\n{notes}"
+    return next(fitting_bodies, arrangements[-1])
+
+
+def _transpose(table: Table) -> Table:
+    """Return the table with a column for each competitor. Learning alone is a row if it is equal for all counts."""
+    table = _drop_common_method(table)
+    layout = table.layout
+    groups = layout.get_group(layout.rows)
+    names = {
+        row: " ".join(label for name, label in zip(layout.rows, row, strict=True) if label and name not in groups)
+        for row in table.rows
+    }
+    cells = {((*layout.get_group(row), count), names[row]): cell for (row, count), cell in table.cells.items()}
+    columns = dict.fromkeys(names.values())
+    baselines = {(row[:-1], cell.mean): cell for (row, name), cell in cells.items() if name == ALONE}
+    if len(baselines) == len({group for group, _ in baselines}):
+        columns.pop(ALONE, None)
+        cells |= {((*group, ALONE), name): cell for (group, _), cell in baselines.items() for name in columns}
+    rows = [
+        (*group, count)
+        for group in dict.fromkeys(map(layout.get_group, table.rows))
+        for count in (*table.columns, ALONE)
+    ]
+    return table._replace(
+        layout=layout._replace(rows=(*groups, layout.columns), columns=layout.rows[-1]),
+        rows=tuple(row for row in rows if any((row, name) in cells for name in columns)),
+        columns=tuple(columns),
+        cells=cells,
+    )
 
 
 def _measure_width(text: str) -> int:
@@ -351,7 +397,7 @@ def _arrange_body(table: Table, has_headings: bool, is_stacked: bool) -> str:
 
 def _align_column(cells: Sequence[_CellText], is_stacked: bool) -> list[tuple[str, str]]:
     """Return two lines of equal width for each cell. The second is blank, or has the interval if ``is_stacked``."""
-    mean_width = max(len(cell.mean) for cell in cells)
+    mean_width = max(len(cell.mean) * (cell.mean != "diverged") for cell in cells)
     pairs = []
     for cell in cells:
         spread = f"+- {cell.spread}" * bool(cell.spread)
@@ -471,7 +517,8 @@ def _format_latex_cell(cell: _CellText) -> str:
     else:
         text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
     text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own)
-    text += "".join(f" ({remark})" for remark in (texts.escape_latex(cell.worst), cell.shortfall, cell.alone) if remark)
+    remarks = cell.all_honest, texts.escape_latex(cell.worst), cell.shortfall, cell.alone
+    text += "".join(f" ({remark})" for remark in remarks if remark)
     return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
 
 
@@ -489,6 +536,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     has_personalised = any(cell.own is not None for cell in table.cells.values())
     has_baselines = any(cell.pairs for cell in table.cells.values())
     has_streams = any(cell.online for cell in table.cells.values())
+    has_ruin = any(cell.all_honest is not None for cell in table.cells.values())
     records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
@@ -508,6 +556,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
                 record["alone_mean"] = cell.mean if is_alone(row) else cell.alone
             if has_streams:
                 record["online_error"], record["alone_online_error"] = cell.online or (nan, nan)
+            record |= {"all_honest_mean": nan if cell.all_honest is None else cell.all_honest} if has_ruin else {}
             records.append(record)
     return records
 

@@ -14,7 +14,7 @@ __all__ = ["leaderboard", "reproduce", "study"]
 @click.command(cls=Sectioned, rare=("seed", "overwrite"))
 @click.argument("file", required=False, default="", metavar="[STUDY.toml]")
 @click.option(
-    "--over", multiple=True, metavar="SETTING=A,B,..", help="Compare these values; attack=standard is a suite."
+    "--over", multiple=True, metavar="SETTING=A,B,..", help="Values, or a range: 0..7. attack=standard is a suite."
 )
 @click.option("--seeds", type=int, help="Seeds of each combination. Default: 5.")
 @click.option(

@@ -12,8 +12,9 @@ from collections.abc import Callable
 from dmtl.core._vacancies import Vacancies
 from dmtl.core.types import Screen
 from dmtl.network.time_varying.changing_graph import ChangingGraph
+from dmtl.network.topology import Topology
 
-__all__ = ["find_capacity_in_draws"]
+__all__ = ["find_capacity_in_draws", "find_worst_case_capacity"]
 
 
 def find_capacity_in_draws(
@@ -35,3 +36,19 @@ def find_capacity_in_draws(
         if not min_capacity:
             break
     return min_capacity
+
+
+def find_worst_case_capacity(
+    topology: Topology, screen: Screen, changing_graph: ChangingGraph | None = None
+) -> int | None:
+    """Return the largest number of Byzantine ranks whose influence is bounded wherever they are in the graph.
+
+    The result is None if the influence of any number of them is bounded.
+    """
+    capacities = []
+    for rank in range(topology.size):
+        neighbours = len(topology.sources(rank))
+        capacity = find_capacity_in_draws(screen, changing_graph, neighbours)
+        if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
+            capacities.append(capacity)
+    return min(capacities, default=None)
