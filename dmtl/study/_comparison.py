@@ -205,7 +205,9 @@ def describe_capacity(plan: Plan) -> str:
         return "not stated"
     if is_function(plan.screen) or not _has_declared_capacity(plan.screen):
         return "not stated"
-    capacity = find_worst_case_capacity(plan.topology, plan.screen, plan.changing)
+    # A screen that follows the rank's steps bounds a local majority, but has no guarantee under it.
+    rule = (lambda neighbours: neighbours // 2) if plan.screen._follows_steps else None
+    capacity = find_worst_case_capacity(plan.topology, plan.screen, plan.changing, rule)
     return "any" if capacity is None else str(capacity)
 
 
@@ -285,7 +287,8 @@ def _describe_screening(runs: Sequence[Planned]) -> Iterator[Note]:
         screens = dict.fromkeys(_state_budget(run.taken, smallest) for run in selected_runs)
         yield Note(
             f"Cells differ in the budget of their screens: {_describe_values(budgets, other_labels)}. To make them "
-            f"equal, state one for all, as in {' and '.join(screens)}; but errors rise where it is too small."
+            f"equal, state one in the values of --over, as in {' and '.join(screens)}. That can raise errors where "
+            "more neighbours attack."
         )
     selected_runs, other_labels = select_runs(_has_more_copies)
     if selected_runs:

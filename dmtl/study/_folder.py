@@ -45,7 +45,7 @@ _UNCHECKED_NOTE = (
     "If you have edited these since, repeat the study with another --out."
 )
 _MAX_TAKEOVERS = 5
-_FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust")
+_FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust", "breakdown", "spectral-gap")
 
 
 def choose_folder(first_choice: Path, study: Study, read_options: Reader, mpi: bool) -> Path:

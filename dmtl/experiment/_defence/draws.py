@@ -39,16 +39,19 @@ def find_capacity_in_draws(
 
 
 def find_worst_case_capacity(
-    topology: Topology, screen: Screen, changing_graph: ChangingGraph | None = None
+    topology: Topology,
+    screen: Screen,
+    changing_graph: ChangingGraph | None = None,
+    rule: Callable[[int], int] | None = None,
 ) -> int | None:
     """Return the largest number of Byzantine ranks whose influence is bounded wherever they are in the graph.
 
-    The result is None if the influence of any number of them is bounded.
+    The result is None if the influence of any number of them is bounded. A ``rule`` replaces ``screen.capacity``.
     """
     capacities = []
     for rank in range(topology.size):
         neighbours = len(topology.sources(rank))
-        capacity = find_capacity_in_draws(screen, changing_graph, neighbours)
+        capacity = find_capacity_in_draws(screen, changing_graph, neighbours, rule)
         if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
             capacities.append(capacity)
     return min(capacities, default=None)

@@ -111,7 +111,7 @@ def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str
         "tolerates: the Byzantine ranks, anywhere in this graph, whose influence on one round the screen bounds. An "
         "open budget follows the count, and the largest is taken.",
         f"broke: under the worst attack a run diverged, or the mean {criterion} over all honest ranks, compared with "
-        f"the same ranks {'without attack' if has_references else 'without attack, or else alone, or else with fewest attackers'}.",
+        f"the same ranks without attack{', or else alone, or else with fewest attackers' * (not has_references)}.",
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
         *[f"A screen may break earlier, since runs have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
