@@ -535,7 +535,7 @@ def _describe_values(
             all_texts = texts
     names = {text: _name_cells(cells, all_texts) for text, cells in groups.items()}
     default_text = max(names, key=lambda text: len(names[text]))
-    has_default = all_texts == texts and len(names) > 1 and _OR in names[default_text]
+    has_default = all_texts == texts and len(names) > 1 and any(sign in names[default_text] for sign in (_OR, ".."))
     clauses = [f"{text} for {name}" for text, name in names.items() if not (has_default and text == default_text)]
     return scope + "; ".join(clauses + [f"otherwise {default_text}"] * has_default)
 

@@ -189,8 +189,7 @@ def test_the_graphs_of_one_method_compete_and_programs_still_find_a_baseline_for
     result = run_study(over, data="synthetic:clusters=1,spread=0,rows=10", ranks=12, rounds=5, attack="silent")
     assert [line.split()[0] for line in result.table().splitlines()[2:5]] == ["path", "complete", "alone"]
     assert len(result.plot().axes) == 1
-    cells = result.summary("bytes").query("best == 1")
-    assert cells["topology"].tolist() == ["path", "path"]
+    assert not result.summary("bytes")["best"].any()  # Equal rounds are no common goal.
     assert result.summary().query("algorithm == 'alone'")["topology"].tolist() == ["path"] * 2 + ["complete"] * 2
 
 

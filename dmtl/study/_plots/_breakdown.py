@@ -31,8 +31,13 @@ from dmtl.study._plots.drawing import Records
 from dmtl.study._results import COST_METRICS, GRID_FILE, Result
 from dmtl.study._scored_ranks import RATES, THREAT_SETTINGS, extract_errors, find_unattacked_ranks, get_metric_sign
 from dmtl.study._setup import describe_setup
-from dmtl.study._untested import describe_untested_cells
-from dmtl.study.statistics import METHOD_SETTINGS, _check_metric, _choose_metric, compute_mean_interval
+from dmtl.study.statistics import (
+    METHOD_SETTINGS,
+    _check_metric,
+    _choose_metric,
+    compute_mean_interval,
+    describe_comparison,
+)
 from dmtl.study.tables import condense_notes, format_aligned_rows
 
 if TYPE_CHECKING:
@@ -115,7 +120,7 @@ def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
         *[f"A screen may break earlier, since runs have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
-        *condense_notes([*describe_setup(results, grid.over), *describe_untested_cells(results)]),
+        *condense_notes([*describe_setup(results, grid.over), *describe_comparison(results, results)]),
     ]
 
 
