@@ -158,12 +158,12 @@ def test_a_range_must_rise_and_be_short(text):
 @pytest.mark.parametrize(
     ("metric", "errors", "fields", "row"),
     [
-        ("test_rmse", (1, 1.9, 2.1), {}, "a 2 6 broke at 6"),
-        ("test_rmse", (1, 1.9, 1.9), {}, "a 2 - withstood these attacks up to 6"),
-        ("test_rmse", (1, None, 1), {}, "a 2 2 broke at 2"),
-        ("test_rmse", (1, 1, 1), {"powerless": True}, "a 2 - no attack acted"),
-        ("test_error", (0.01, 0.1, 0.12), {}, "a 2 - broke at 6"),
-        ("test_auc", (0.9, 0.95, 0.7), {"alone": 0.8}, "a 2 6 broke at 6"),
+        ("test_rmse", (1, 1.9, 2.1), {}, "a 2 broke at 6 6"),
+        ("test_rmse", (1, 1.9, 1.9), {}, "a 2 withstood these attacks up to 6 -"),
+        ("test_rmse", (1, None, 1), {}, "a 2 broke at 2 2"),
+        ("test_rmse", (1, 1, 1), {"powerless": True}, "a 2 no attack acted -"),
+        ("test_error", (0.01, 0.1, 0.12), {}, "a 2 broke at 6 -"),
+        ("test_auc", (0.9, 0.95, 0.7), {"alone": 0.8}, "a 2 broke at 6 6"),
     ],
 )
 def test_the_breakdown_states_where_a_screen_broke(metric, errors, fields, row):

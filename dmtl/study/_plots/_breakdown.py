@@ -65,7 +65,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     inches = canvas.WIDTHS[width or min(len(panels), 2)]
     figure, all_axes = canvas.make_panels([*panels], inches, 2.2, 2.9 if inches > 4 else 2.5)
     records: Records = []
-    rows = [["", ", ".join(line_settings) or "screen", "tolerates", "loses to alone at", "outcome"]]
+    tables = []
     criteria: dict[str, None] = {}
     doubts: list[str] = []
     for axes, (panel, lines) in zip(all_axes, panels.items(), strict=True):
@@ -74,33 +74,29 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         _check_metric(runs, metric, must_be_common=False)
         name = "1 - " * (get_metric_sign(metric) < 0) + name_metric_for_axis(metric)
         criteria[f"{name} {f'rose by {_BREAKING_RISE}' if metric in RATES else 'doubled'}"] = None
+        rows = [[", ".join(line_settings) or "screen", "tolerates", "outcome", "loses to alone at"]]
         for line, line_runs in lines.items():
             counts = _count_attackers(line_runs, runs)
             points = [*_measure_points(line_runs, counts, metric)]
             capacity = _find_capacity(sweep, line_runs, counts, doubts)
-            rows.append([panel, line, capacity, *_judge_line(points, line_runs)])
+            rows.append([escape_controls(line), capacity, *_judge_line(points, line_runs)])
             records += [{"panel": panel, "line": line, "metric": name, "tolerates": capacity} | row for row in points]
+        tables.append(f"{escape_controls(panel)}\n{format_aligned_rows(rows)}".lstrip("\n"))
         axes.set(xlabel="Byzantine ranks", ylabel=escape_label(f"{name}, worst attack"))
         _draw_panel(axes, [record for record in records if record["panel"] == panel], records, grid.has_baseline)
     canvas.add_legend(figure)
     notes = _list_notes(sweep, " or ".join(criteria), doubts)
-    labelled_rows = [[*map(escape_controls, row[not panel_settings :])] for row in rows]
     text = "".join(f"{wrap_to_terminal(escape_controls(note), '  ')}\n" for note in notes)
-    return Chart(
-        figure,
-        records,
-        " ".join([_KEY, *notes]),
-        f"{format_aligned_rows(labelled_rows, 1 + bool(panel_settings))}\n\n{text}",
-    )
+    return Chart(figure, records, " ".join([_KEY, *notes]), "\n\n".join([*tables, text]))
 
 
 def _judge_line(points: Records, runs: Sequence[Result]) -> tuple[str, str]:
-    """Return the first count at which a line is worse than learning alone, and where it broke, if it did."""
+    """Return where a line broke, if it did, and the first count at which it is worse than learning alone."""
     loss = next((str(point["byzantine"]) for point in points if point["mean"] > point["alone"]), "-")
     outcome = "no attack acted"
     if points and any(run.share and not run.powerless for run in runs):
         outcome = f"withstood these attacks up to {points[-1]['byzantine']}"
-    return loss, next((f"broke at {point['byzantine']}" for point in points if point["broken"]), outcome)
+    return next((f"broke at {point['byzantine']}" for point in points if point["broken"]), outcome), loss
 
 
 def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str]:
