@@ -37,7 +37,7 @@ from dmtl.core.types import Needs
 from dmtl.experiment._defence.bounds import has_local_start
 from dmtl.experiment._defence.draws import find_worst_case_capacity
 from dmtl.experiment._defence.safeguard import format_screens, has_built_in_screen
-from dmtl.experiment._defence.screen_checks import _has_declared_capacity, is_function
+from dmtl.experiment._defence.screen_checks import has_declared_capacity, is_function
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import format_method_name
 from dmtl.experiment.plan import Plan
@@ -203,7 +203,7 @@ def describe_capacity(plan: Plan) -> str:
     """Return the number of Byzantine ranks that the screen tolerates anywhere in the graph, "any" or "not stated"."""
     if has_built_in_screen(plan) or plan.algorithm.needs & (Needs.UNSCREENED | Needs.EDGEWISE):
         return "not stated"
-    if is_function(plan.screen) or not _has_declared_capacity(plan.screen):
+    if is_function(plan.screen) or not has_declared_capacity(plan.screen):
         return "not stated"
     # A screen that follows the rank's steps bounds a local majority, but has no guarantee under it.
     rule = (lambda neighbours: neighbours // 2) if plan.screen._follows_steps else None

@@ -50,6 +50,8 @@ __all__ = [
     "Row",
     "Table",
     "check_layout",
+    "check_metric",
+    "choose_metric",
     "choose_metrics_by_data",
     "collect_metric_names",
     "combine_ranks",
@@ -367,7 +369,7 @@ def choose_metrics_by_data(results: Sequence[Result], layout: Layout) -> dict[st
     for result in results:
         if result.ranks and layout.includes(result):
             groups[result.settings.get("data", "")].append(result)
-    metrics = {data: _choose_metric(group, layout.metric)[0] for data, group in groups.items()}
+    metrics = {data: choose_metric(group, layout.metric)[0] for data, group in groups.items()}
     return metrics if len({*metrics.values()}) > 1 and "data" not in layout.against else {}
 
 
@@ -395,9 +397,9 @@ def _join_parts(parts: Mapping[str, Table], whole: Table) -> Table:
 
 def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
     """Return the table of a single metric, with learning alone, the unpersonalised means and notes on the metric."""
-    metric, notes = _choose_metric(scored_results, layout.metric)
+    metric, notes = choose_metric(scored_results, layout.metric)
     if not layout.metric:
-        _check_metric([*filter(layout.includes, scored_results)], metric, must_be_common=True)
+        check_metric([*filter(layout.includes, scored_results)], metric, must_be_common=True)
     has_streams = not (layout.metric or layout.against) and ONLINE_ERROR in collect_metric_names(
         filter(layout.includes, scored_results)
     )
@@ -462,7 +464,7 @@ def is_alone(row: Row) -> bool:
     return any(label.partition(" (")[0] == ALONE for label in row)
 
 
-def _choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str, list[Note]]:
+def choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str, list[Note]]:
     """Return the stored name of the metric to show, and a note if classes are rare.
 
     The AUC is the default only if all runs have one.
@@ -529,7 +531,7 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
     Raises ConfigError if no run has the metric, or if the table would be empty.
     """
     included_results = [result for result in results if layout.includes(result)]
-    _check_metric(included_results, layout.metric, must_be_common=False)
+    check_metric(included_results, layout.metric, must_be_common=False)
     other_settings = [name for name in over if name not in (*layout.rows, layout.columns)]
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
     unfailed_results = [result for result in included_results if not result.failed]
@@ -583,7 +585,7 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
     )
 
 
-def _check_metric(results: Sequence[Result], metric: str, must_be_common: bool) -> None:
+def check_metric(results: Sequence[Result], metric: str, must_be_common: bool) -> None:
     """Raise ConfigError if all runs with results lack a metric or, with ``must_be_common``, if one does.
 
     A requested metric, such as a backdoor's success, may exist in only some runs. But a default metric must not leave

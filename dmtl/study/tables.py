@@ -118,8 +118,13 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
             entries.append((sign, f"{meaning}."))
     if any(cell.own is not None for cell in cells):
         entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
-    if any(cell.all_honest is not None for cell in cells):
-        entries.append(("all", f"{RUINED_TEXT}. Such a cell gets no star."))
+    for (row, column), cell in table.cells.items():
+        if cell.all_honest is not None:
+            example = (
+                f"{_format_number(cell.all_honest)} for {' '.join(filter(None, (*row, _name_column(table, column))))}"
+            )
+            entries.append(("all", f"{RUINED_TEXT}, such as {example}. These cells get no star."))
+            break
     if any(cell.best for cell in cells):
         group_settings = " and ".join(layout.get_group(layout.rows))
         rivals_text = f" with the same {group_settings}" if group_settings else ""

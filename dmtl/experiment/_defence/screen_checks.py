@@ -109,7 +109,7 @@ def describe_shortfalls(
         if attacker_count > capacity and is_function(screen):
             yield f"{screen_label} is a function, so nothing is known of the attackers that it withstands."
             return
-        if attacker_count > capacity and not _has_declared_capacity(screen):
+        if attacker_count > capacity and not has_declared_capacity(screen):
             yield (
                 f"{screen_label} does not say how many Byzantine neighbours it withstands, and rank {rank} has "
                 f"{attacker_count}. Give its class a method capacity(self, neighbours) that returns this number."
@@ -131,7 +131,7 @@ def describe_shortfalls(
 
 def describe_outnumbered(method: Method, screen: Screen, topology: Topology, byzantine: Collection[int]) -> str:
     """Return a sentence that counts the ranks with more attackers than their screen withstands, if there are any."""
-    if screen.linear or method.needs & (Needs.EDGEWISE | Needs.UNSCREENED) or not _has_declared_capacity(screen):
+    if screen.linear or method.needs & (Needs.EDGEWISE | Needs.UNSCREENED) or not has_declared_capacity(screen):
         return ""
     attacker_counts = count_byzantine_neighbours(topology, byzantine)
     # A screen that follows the rank's steps bounds a local majority, which can still spoil the rank's model.
@@ -164,7 +164,7 @@ def is_function(screen: Screen) -> bool:
     return is_instance_of(last_part, "dmtl.experiment._function_screen:FunctionScreen")
 
 
-def _has_declared_capacity(screen: Screen) -> bool:
+def has_declared_capacity(screen: Screen) -> bool:
     """Return whether a screen states its capacity. A user-defined class may only have inherited the default of 0."""
     screen_class = type(screen.screen if isinstance(screen, Piped) else screen)
     return screen_class.__module__.startswith("dmtl.") or screen_class.capacity is not Screen.capacity

@@ -33,8 +33,8 @@ from dmtl.study._scored_ranks import RATES, THREAT_SETTINGS, extract_errors, fin
 from dmtl.study._setup import describe_setup
 from dmtl.study.statistics import (
     METHOD_SETTINGS,
-    _check_metric,
-    _choose_metric,
+    check_metric,
+    choose_metric,
     compute_mean_interval,
     describe_comparison,
 )
@@ -70,8 +70,8 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     doubts: list[str] = []
     for axes, (panel, lines) in zip(all_axes, panels.items(), strict=True):
         runs = [run for line_runs in lines.values() for run in line_runs]
-        metric = _choose_metric(runs, "test_error" if layout.metric == "accuracy" else layout.metric)[0]
-        _check_metric(runs, metric, must_be_common=False)
+        metric = choose_metric(runs, "test_error" if layout.metric == "accuracy" else layout.metric)[0]
+        check_metric(runs, metric, must_be_common=False)
         name = "1 - " * (get_metric_sign(metric) < 0) + name_metric_for_axis(metric)
         criteria[f"{name} {f'rose by {_BREAKING_RISE}' if metric in RATES else 'doubled'}"] = None
         rows = [[", ".join(line_settings) or "screen", "tolerates", "outcome", "loses to alone at"]]
