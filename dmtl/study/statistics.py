@@ -15,8 +15,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from dmtl.algorithms.wrappers.until import SETTLED, STALLED
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.termination import SCORES, SETTLED, STALLED, STEADY
+from dmtl.experiment.termination import SCORES, STEADY
 from dmtl.results._metric import (
     AUC,
     METRIC_SYNONYMS,

@@ -120,9 +120,8 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
         entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
     for (row, column), cell in table.cells.items():
         if cell.all_honest is not None:
-            example = (
-                f"{_format_number(cell.all_honest)} for {' '.join(filter(None, (*row, _name_column(table, column))))}"
-            )
+            name = " ".join(filter(None, (*row, column and _name_column(table, column))))
+            example = f"{_format_number(cell.all_honest)} for {name}"
             entries.append(("all", f"{RUINED_TEXT}, such as {example}. These cells get no star."))
             break
     if any(cell.best for cell in cells):

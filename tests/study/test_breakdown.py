@@ -55,12 +55,22 @@ def test_a_cell_shows_the_ruined_ranks_that_it_does_not_score_and_gets_no_star()
     np.testing.assert_allclose([cell["mean"] for cell in cells], 1.01)
     np.testing.assert_allclose([cell["all_honest_mean"] for cell in cells], [np.nan, 51.51, np.nan])
     assert all("51.5" in text for text in (compose_caption(table), *(format_table(table, form) for form in FORMATS)))
+    assert "such as 51.5 for a byzantine=2" in " ".join(format_table(table, "text").split())
     (mark,) = [line for line in make_figure(table, 1, sweep[1]).axes[0].lines if "ruined" in line.get_label()]
     assert len(mark.get_xdata()) == 1
 
 
 def test_the_worst_rank_is_sought_among_all_honest_ranks():
     assert tabulate(make_sweep(ruin_rank_9), worst_rank=True).cells[("a",), "2"].mean == pytest.approx(1.01 * 501)
+
+
+def test_the_worst_ranks_of_different_placements_get_no_star():
+    grid, results = make_sweep(ruin_rank_9, counts=(6,))
+    assert tabulate((grid, results), worst_rank=True).cells[("a",), "6"].best
+    results[0] = results[0]._replace(ranks={rank + 1: metrics for rank, metrics in results[0].ranks.items()})
+    table = tabulate((grid, results), worst_rank=True)
+    assert not table.cells[("a",), "6"].best
+    assert "have different honest ranks" in format_table(table, "csv")
 
 
 def test_the_page_knows_the_ranks_that_are_not_scored(tmp_path):
@@ -109,6 +119,11 @@ def test_different_goals_are_no_common_goal():
     grid, results = make_sweep(ruin_rank_9, counts=(0,), metric="rounds")
     results = [run._replace(setup={"stop": f"gap={ord(run.settings['screen'])}"}) for run in results]
     assert not tabulate((grid, results), metric="rounds").cells[("a",), "0"].best
+
+
+def test_costs_get_no_star_by_the_test_of_an_early_format():
+    table = make_table(*make_sweep(ruin_rank_9, counts=(0,), metric="bytes"), Layout((), metric="bytes"), 4)
+    assert not table.cells[("a",), "0"].best
 
 
 def test_counts_that_do_not_fit_become_rows():

@@ -36,6 +36,7 @@ __all__ = [
     "check_screen",
     "describe_outnumbered",
     "describe_shortfalls",
+    "has_declared_capacity",
     "has_model_sized_messages",
     "is_function",
     "list_data_objections",

@@ -149,7 +149,7 @@ def _measure_points(runs: Sequence[Result], counts: Sequence[int], metric: str) 
         errors = [[error for rank, error in side.items() if rank in run.ranks or not run.ranks] for side in sides]
         if errors[0] or not run.ranks:  # A metric such as a backdoor's success exists only in some runs.
             threat = ", ".join(run.settings[name] for name in reversed(THREAT_SETTINGS) if name in run.settings)
-            means = [np.mean(values or np.nan) for values in errors]
+            means = [float(np.mean(values or np.nan)) for values in errors]
             samples[count][threat][run.seed] = [means[0] if run.ranks else np.inf, *means[1:]]
     for count, threats in sorted(samples.items()):
         seeds = {threat: np.array([*sample.values()]).T for threat, sample in threats.items()}
