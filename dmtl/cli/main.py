@@ -14,12 +14,12 @@ __all__ = ["cli"]
 
 
 GROUPS = {
-    "Fit and use models": ("fit", "summary", "predict", "export"),
     "Run experiments": ("run", "report", "fetch"),
-    "Find methods and check settings": ("list", "show", "check", "topology", "doctor"),
     "Compare": ("study", "leaderboard", "reproduce"),
-    "Runs in progress and their files": ("watch", "rejoin", "timeline", "unpack"),
     "Several machines": ("launch", "slurm", "pbs", "lsf"),
+    "Find methods and check settings": ("list", "show", "check", "topology", "doctor"),
+    "Fit and use models": ("fit", "summary", "predict", "export"),
+    "Runs in progress and their files": ("watch", "rejoin", "timeline", "unpack"),
 }
 """The commands by subject, in the order in which a new user needs them."""
 _COMMAND_PATHS = {
@@ -82,22 +82,27 @@ class _Grouped(click.Group):
 )
 @click.version_option(__version__, prog_name="dmtl")
 def cli() -> None:
-    """Learn a model for each of many related tasks, such as clinics or schools, without pooling their data.
+    """Learn many related tasks without a master, on MPI ranks of which some may be Byzantine.
+
+    Each rank keeps its own data and model, and learns with its neighbours in a graph by primal-dual or gossip updates.
 
     'fit' analyses a table, whereas 'run' and 'study' compare methods.
 
     \b
-    Start with a table:
+    Run on a graph, with two attackers:
+      mpirun --oversubscribe -n 10 dmtl run --data watch --test 0.5 \\
+          --topology random-regular:d=6 --byzantine 2 --attack sign-flip \\
+          --algorithm empirical-bayes
+    Vary the attackers or the graph:
+      dmtl study --data digits --ranks 10 --screen median \\
+          --over byzantine=0,2 --over topology=complete,small-world:k=6
+    Fit a model for each task of your own table:
       dmtl fit table.csv --target COLUMN --task COLUMN --out model
-    Or with an attack and a defence:
-      dmtl run --data digits --topology complete --rounds 300 \\
-          --byzantine 2 --attack sign-flip --screen median
 
     As --algorithm, choose auto for the best models, neural networks included. Choose empirical-bayes for linear models,
     if no summary such as X'X may leave a site. Choose laplacian:strength=auto to gossip behind a screen of your choice.
 
-    Each task is a rank: a process under mpirun or srun, or simulated with all others in one process. Methods, graphs,
-    screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;
-    'dmtl list --all' names them all.
+    Without mpirun or srun, one process simulates all ranks. Methods, graphs, screens and attacks are written NAME or
+    NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1; 'dmtl list --all' names them all.
     """
     click.get_current_context().with_resource(use_command_line())
