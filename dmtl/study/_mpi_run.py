@@ -68,7 +68,8 @@ def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = Non
     except Exception as error:
         return record_error(Done(key, [], weakness=""), error, study)
     run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], describe_weakness(plan))
-    config = msgspec.structs.replace(config, eval_every=shorten_interval(plan.config) or config.eval_every)
+    interval = shorten_interval(plan.config) or config.eval_every
+    config = msgspec.structs.replace(config, eval_every=interval, twin=False)  # A study shows nothing of the twin.
     with TemporaryDirectory(prefix="dmtl-") as folder:
         settings_path = Path(folder, "settings.toml")
         run_folder = Path(folder, "run")
@@ -140,6 +141,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     for rank in range(len(nodes)):  # A dead rank keeps its row, but its last evaluation is no result.
         last_event = events["round"].get(rank, {}) if rank in events["end"] or rank in plan.byzantine else {}
         metrics = {name: value for name, value in last_event.items() if isinstance(value, float | int | None)}
+        metrics.pop("time", None)  # It is the date of the event.
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine}
         facts |= {"node": node_names[rank]} if node_names else {}
         rows.append(facts | ({"rounds": metrics.pop("round")} if last_event else {}) | metrics)

@@ -277,7 +277,12 @@ def _is_beyond_guarantee(run: Done) -> bool:
 def _collect_honest_metrics(run: Done) -> Ranks:
     """Return the metrics of each honest rank of a run, by rank. A rank that has died has none, and is left out."""
     return {
-        row["rank"]: {name: value for name, value in row.items() if name not in _FACT_COLUMNS}
+        row["rank"]: {
+            name: value
+            for name, value in row.items()
+            # With --mpi, releases up to 0.21.0 stored the date of the last event as 'time'.
+            if name not in _FACT_COLUMNS and not (name == "time" and (value or 0) > 1e9)
+        }
         for row in run.rows
         if not row["byzantine"] and row.keys() - _FACT_COLUMNS
     }

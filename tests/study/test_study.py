@@ -379,6 +379,7 @@ def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     same = ("algorithm", "seed", "rank", "rounds", "test_rmse", "bytes", "is_byzantine", "alone_test_rmse")
     one, mpi = ([[row[name] for name in same] for row in table(tmp_path / name)] for name in ("one", "mpi"))
     assert one == mpi
+    assert "time" not in table(tmp_path / "mpi")[0]
     assert (tmp_path / "mpi/figure.png").read_bytes() == (tmp_path / "one/figure.png").read_bytes()
 
 
