@@ -11,11 +11,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.folder import translate_write_errors
 
-__all__ = ["describe_time_shares", "write_timeline"]
+__all__ = ["describe_time_shares", "read_timings", "write_timeline"]
 
 TIMELINE_EVENT = "timeline"
 
@@ -28,7 +29,7 @@ def write_timeline(folder: Path, out: Path) -> int:
     hosts: list[str] = []
     events = [
         event
-        for rank, start, timing in _read_timings(folder)
+        for rank, start, timing in read_timings(folder)
         for event in _generate_trace_events(rank, start, timing, hosts)
     ]
     if not events:
@@ -40,7 +41,7 @@ def write_timeline(folder: Path, out: Path) -> int:
 
 def describe_time_shares(folder: Path) -> str:
     """Return a sentence on each phase's share of the time and on any straggler; it is empty for an untimed run."""
-    seconds_by_rank = {rank: timing["sums"] for rank, _, timing in _read_timings(folder)}
+    seconds_by_rank = {rank: timing["sums"] for rank, _, timing in read_timings(folder)}
     total = sum(sum(phase_seconds.values()) for phase_seconds in seconds_by_rank.values())
     if not total:
         return ""
@@ -56,15 +57,17 @@ def describe_time_shares(folder: Path) -> str:
     }
     slowest_rank = min(wait_shares, key=wait_shares.__getitem__)
     mean_wait_share = sum(wait_shares.values()) / len(wait_shares)
+    # A process is timed as a whole, and all its ranks log the same times.
+    ranks = [rank for rank, seconds in seconds_by_rank.items() if seconds == seconds_by_rank[slowest_rank]]
     straggler_clause = (
-        f"; the others waited for rank {slowest_rank}"
+        f"; the others waited for {'the process of ranks' if ranks[1:] else 'rank'} {join_first_items(ranks, 8)}"
         if mean_wait_share > 0.1 and wait_shares[slowest_rank] < mean_wait_share / 2
         else ""
     )
     return f"time of all ranks: {text}{straggler_clause}."
 
 
-def _read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
+def read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
     """Yield each rank that has logged its times, with its first event and its last 'timeline' event."""
     for rank, log in read_rank_logs(folder).items():
         if any(b'"event": "timeline"' in line[:60] for line in log.lines[-3:]):

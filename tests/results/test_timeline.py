@@ -13,6 +13,7 @@ from dmtl.results.timeline import describe_time_shares
     ("waits", "sentence"),
     [
         ((6, 0, 6), "time of all ranks: learn 60 %, wait 40 %; the others waited for rank 1."),
+        ((6, 6, 0, 0), "time of all ranks: learn 70 %, wait 30 %; the others waited for the process of ranks 2, 3."),
         ((5, 3, 4), "time of all ranks: learn 60 %, wait 40 %."),
         ((1, 0, 0.5), "time of all ranks: learn 95 %, wait 5 %."),
     ],

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 import dmtl.runtime.links.pacing as pacing
+import dmtl.runtime.links.timing as timing
 from dmtl.core.loop import Stop
 from dmtl.core.types import Exchange, LostEdge
 from dmtl.network.conditions import Conditions, Link
@@ -111,6 +112,17 @@ def test_a_slow_rank_stretches_its_rounds_and_synchronous_messages_take_their_ti
     clock.now = 20.1
     exchange.receive()
     assert stop.round == 0
+
+
+def test_the_sleep_of_a_slow_rank_counts_as_learning_and_a_delay_as_waiting(clock, monkeypatch):
+    monkeypatch.setattr(timing, "perf_counter", clock.monotonic)
+    conditions = Conditions(slow={2: 3.0}, pace=1.0, link=Link(delay=0.5))
+    times = timing.Timing([])
+    exchange = timing.TimedExchange(pacing.PacedExchange(Recorded(), VIEW, conditions, Stop(9)), times)
+    for _ in range(2):
+        exchange.send(None)
+        exchange.receive()
+    assert times.to_event()["sums"] == {"learn": 6.0, "send": 0.0, "wait": 1.0}
 
 
 def test_a_wrapped_exchange_has_every_member_of_the_one_inside(clock):

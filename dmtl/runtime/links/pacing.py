@@ -128,13 +128,21 @@ class PacedExchange(ExchangeWrapper):
         self.deadline = monotonic() + seconds if seconds else float("inf")
         self._round = 0
         self._round_start_time = monotonic()
+        self._has_slept = False
 
     def send(self, outbox: Outbox) -> None:
-        """Sleep for as long as a slower rank would still compute, then send."""
+        """Slow down, unless the caller has just done so, then send."""
+        if not self._has_slept:
+            self.slow_down()
+        self._has_slept = False
+        self._exchange.send(outbox)
+
+    def slow_down(self) -> None:
+        """Sleep for as long as a slower rank would still compute."""
         # This rank has been computing since the last receive.
         compute_seconds = monotonic() - self._round_start_time
         sleep(max(0.0, self._slowdown * max(compute_seconds, self._conditions.pace) - compute_seconds))
-        self._exchange.send(outbox)
+        self._has_slept = True
 
     def exclude_time(self, seconds: float) -> None:
         """Leave time that was spent on something else out of this round's computation."""

@@ -9,7 +9,7 @@ from typing import Any
 
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, Inbox, Mixed, Outbox
-from dmtl.runtime.links.pacing import ExchangeWrapper
+from dmtl.runtime.links.pacing import ExchangeWrapper, PacedExchange
 
 __all__ = ["TimedExchange", "Timing"]
 
@@ -74,7 +74,9 @@ class TimedExchange(ExchangeWrapper):
         self._timing = timing
 
     def send(self, outbox: Outbox) -> None:
-        """Send the messages of a round, and record the time."""
+        """Send the messages of a round, and record the time. The sleep of a slowed rank counts as learning."""
+        if isinstance(self._exchange, PacedExchange):
+            self._exchange.slow_down()
         with self._timing.measure_span("send"):
             self._exchange.send(outbox)
 
