@@ -19,6 +19,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mat
 from dmtl.experiment.plan import Plan
+from dmtl.experiment.registry import BUILTIN
 from dmtl.network.spectrum import Laplacian
 from dmtl.tasks.linear import LinearTask
 
@@ -93,22 +94,34 @@ class Objective:
         return self._problem.objective(self._find_variables(models))
 
     def minimise(self, models: Mat) -> float:
-        """Return the minimal value of the objective, found by FISTA from the better of these ``models`` and 0.
+        """Return the minimal value of the objective, which is sought from these ``models``."""
+        return self._problem.objective(self._solve(models, np.inf))
 
-        FISTA stops once doubling the steps gains nothing. Raises ConfigError if that does not happen.
+    def find_minimiser(self, models: Mat, tolerance: float) -> Mat:
+        """Return the optimal models (d, T) to a relative ``tolerance``, which are sought from these ``models``."""
+        return sum_parts(self._solve(models, tolerance), self._problem.penalty.copies)
+
+    def _solve(self, models: Mat, tolerance: float) -> Mat:
+        """Return the optimal variables, found by FISTA from the better of these ``models`` and 0.
+
+        FISTA stops once doubling the steps gains nothing, and moves the variables by at most the share ``tolerance``.
+        Raises ConfigError if that does not happen.
         """
         solver = CentralFISTA()
         final_point = self._find_variables(models)
         start = min(np.zeros_like(final_point), final_point, key=self._problem.objective)
         state = solver.begin(self._problem, start)
         previous_value = np.inf
+        previous_point = start
         for step in range(1, _MAX_STEPS + 1):
             state = solver.move(self._problem, state)
             if step >= 32 and step.bit_count() == 1:
                 value = self._problem.objective(state.w)
-                if abs(previous_value - value) <= self.precision / 10 * max(abs(value), 1):
-                    return value
+                is_settled = np.linalg.norm(state.w - previous_point) / tolerance <= np.linalg.norm(state.w)
+                if is_settled and abs(previous_value - value) <= self.precision / 10 * max(abs(value), 1):
+                    return state.w
                 previous_value = value
+                previous_point = state.w
         raise ConfigError(f"its central solution has not converged in {_MAX_STEPS:,} steps; give the loss a larger l2")
 
     def _find_variables(self, models: Mat) -> Mat:
@@ -134,12 +147,22 @@ class Objective:
         return parts
 
 
+def name_base_method(plan: Plan) -> str:
+    """Return the name of a run's method, or of the built-in one that it extends, or else an empty string."""
+    if (name := str(plan.config.algorithm["name"])) in BUILTIN["algorithm"]:
+        return name
+    names = {path: name for name, path in reversed([*BUILTIN["algorithm"].items()])}
+    paths = (f"{base.__module__}:{base.__name__}" for base in type(plan.method).__mro__)
+    return next(filter(None, map(names.get, paths)), "")
+
+
 def _build_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penalty:
     """Return the penalty that the method of a run puts on the models of the honest ranks.
 
     Raises ConfigError if it depends on a graph that changes, or is not defined without the Byzantine ranks.
     """
-    name = plan.config.algorithm["name"]
+    if not (name := name_base_method(plan)):
+        return _Consensus(_NO_PENALTY)
     method: Any = plan.absolute_method
     penalty = getattr(method, "penalty", None) if name in _CONSENSUS_METHODS else _NO_PENALTY
     if name in _CONSENSUS_METHODS and (penalty is None or getattr(method, "common", False)):
