@@ -26,8 +26,11 @@ from dmtl.results.report._canvas import (
 from dmtl.results.report.hindsight import MAX_BYTES
 from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
+from dmtl.results.report.reader import Run
+from dmtl.study._cells import SCALING_ADVICE
 from dmtl.study._figures import choose_width, compose_caption, make_figure
 from dmtl.study._plots._charts import CHART_TITLES, Sweep, make_chart
+from dmtl.study._plots._scaling import make_scaling_chart
 from dmtl.study._plots.drawing import Plot, draw_plot, render_files
 from dmtl.study._plots.sources import Source
 from dmtl.study._results import Result
@@ -58,6 +61,8 @@ class Request(NamedTuple):
     no_baseline: bool = False
     sweep: Sweep | None = None
     """The study that is reported, if it is one."""
+    runs: Sequence[Run] = ()
+    """The runs that are reported otherwise."""
 
     def read_labels(self, names: Collection[str]) -> dict[str, str]:
         """Return the label of each of the ``names``, which is the name itself unless ``--label NAME=LABEL`` is given.
@@ -160,6 +165,11 @@ class Request(NamedTuple):
 
     def _draw_plot(self, kind: str, sources: Sequence[Source], suffixes: Sequence[str]) -> Plot:
         """Return a figure of any kind in the formats that the ``suffixes`` name."""
+        if kind == "scaling":
+            if not self.runs:
+                raise ConfigError(f"--plot scaling compares runs, and this folder is a study. {SCALING_ADVICE}")
+            chart, warnings = make_scaling_chart(self.runs, self.width)
+            return Plot(render_files(kind, chart.figure, chart.records, suffixes), chart.caption, warnings, chart.text)
         if kind not in CHART_TITLES:
             return draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
         if not self.sweep:

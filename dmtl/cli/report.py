@@ -13,6 +13,7 @@ import json
 import sys
 import textwrap
 from collections.abc import Iterable, Sequence
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -73,6 +74,10 @@ def print_report(
     Raises ResultsError for a folder without a run, and ConfigError if a package for figures is missing.
     """
     runs, _ = score_same_ranks([read_run(folder) for folder in folders])
+    request = request._replace(runs=runs)
+    if [*request.plots] == ["scaling"] and not (as_json or html or everything):  # The runs have equal results.
+        request.write([], Path(out or runs[0].folder))
+        return
     summaries, warnings = compare_runs(runs)
     error_grid = build_grid(summaries)
     fits = (
@@ -120,7 +125,8 @@ def print_report(
     for source in sources if request.no_baseline else ():
         source.alone = {}
     if has_plot:
-        request.write(sources, folder)
+        with redirect_stdout(sys.stderr if as_json else sys.stdout):  # A figure may print its numbers.
+            request.write(sources, folder)
     if html or (out and not request.plots):
         with_trust = any(run.byzantine or has_varying_trust(run) for run in runs)
         pictures = (

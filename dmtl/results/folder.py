@@ -183,14 +183,15 @@ def is_first_to_claim(folder: Path, name: str) -> bool:
 
 
 def describe_environment() -> dict[str, Any]:
-    """Return the host, process ID, software versions, MPI library, batch job and thread settings of this process."""
+    """Return the host, process ID, mask of cores, versions, MPI library, batch job and threads of this process."""
     job = {
         key: os.environ[key]
         for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT_VARIABLE)
         if key in os.environ
     }
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
-    process = {"host": socket.gethostname(), "pid": os.getpid()}
+    cores = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 0)
+    process = {"host": socket.gethostname(), "pid": os.getpid(), "cores": hex(sum(1 << core for core in cores))}
     return {**process, **_describe_software(), "mpi": _get_mpi_library_name(), "job": job, "threads": threads}
 
 

@@ -23,6 +23,10 @@ _OPTIONAL_SETTINGS = (
 )
 """The settings that are removed if their value is 'none', because they have no other value that switches them off."""
 THREATS = ("attack", "poison")
+SCALING_ADVICE = (
+    "Start a job for each number, and compare them: for n in 1 2 4; do mpirun -n $n dmtl run --ranks 8 --timeline "
+    "--out p$n; done; dmtl report p1 p2 p4 --plot scaling"
+)
 
 Reader = Callable[[Sequence[Entry]], Resolution]
 """A function that merges the entries of a run into its settings."""
@@ -84,6 +88,8 @@ def _list_cell_entries(study: Study, labels: Mapping[str, Any]) -> list[Entry]:
             continue
         key = entry.path[0] if entry.is_assignment else entry.key
         if key not in allowed_keys and not (key == "config" and word and entry.priority > CONFIG):
+            if key == "processes":
+                raise ConfigError(f"a study does not choose the number of processes. {SCALING_ADVICE}")
             example = " A component's setting varies with its name: partition=dirichlet:alpha=0.1,dirichlet:alpha=1."
             raise make_unknown_setting_error(key, allowed_keys, example * (key in labels))
         entries.append(entry._replace(value=None) if word == NONE and key in _OPTIONAL_SETTINGS else entry)

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from dmtl.cli.options import Sectioned, add_experiment_options, make_settings_reader
+from dmtl.cli.options import Sectioned, add_experiment_options, make_settings_reader, require_code_consent
 
 __all__ = ["print_plan", "rejoin", "report", "run", "timeline", "unpack", "watch"]
 
@@ -92,9 +92,10 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     """The choice among the kinds of figures for ``--plot``, to which users easily pass a file name by mistake."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the kind of figure. If the value looks like a file name, fail with a pointer to ``--figure``."""
-        if "." in value:
-            self.fail(f"it takes one of {', '.join(self.choices)}. For a file, give --figure {value}.", param, ctx)
+        """Return the kind of figure. For another value, fail with a pointer to the option that was likely meant."""
+        if value not in self.choices:
+            advice = f"For a file, give --figure {value}" if "." in value else "For communication, give --along bytes"
+            self.fail(f"{value!r} is no figure. It takes one of {', '.join(self.choices)}. {advice}.", param, ctx)
         return super().convert(value, param, ctx)
 
 
@@ -117,7 +118,7 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     "--plot",
     "plots",
     multiple=True,
-    type=_PlotKind(["convergence", "gap", "relations", "features", "trust", "breakdown", "spectral-gap"]),
+    type=_PlotKind(["convergence", "gap", "relations", "features", "trust", "scaling", "breakdown", "spectral-gap"]),
     help="Write this figure as PNG and PDF, and its numbers as CSV. May be repeated.",
 )
 @click.option(
@@ -148,6 +149,7 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     help="Of a study: show its worst value, not the mean over all. With rank, or SETTING,rank: the worst honest rank.",
 )
 @click.option("--no-baseline", is_flag=True, help="Draw errors without comparing them with learning alone.")
+@click.option("--trust-code", is_flag=True, help="Let --plot spectral-gap run the code that a study names.")
 def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
     """Show and compare the results of runs, or of a study.
 
@@ -157,11 +159,15 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
     objective is the function that the method minimises, restricted to the honest ranks. To compute it, the report
     repeats the run, which needs the unchanged data, built-in components, a smooth linear loss, and neither --tune nor a
     screened penalty. The figures relations, features and trust show the first seed, for up to 200 ranks.
+
+    The figure scaling compares runs on different numbers of processes. The figure spectral-gap repeats the runs of a
+    study over graphs, and shows their rounds, or with --metric bytes their bytes, until they are near the minimiser.
     """
     from pathlib import Path
 
     from dmtl.cli.study import is_study, report_study
 
+    require_code_consent([], [], study.pop("trust_code"))
     for page in map(Path, runs):
         if html and page.suffix.lower() in (".html", ".htm") and not page.is_dir():
             stem = page.with_suffix("")
