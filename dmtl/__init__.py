@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from dmtl.results._model.trained import load as load
     from dmtl.study._api import StudyResult as StudyResult
     from dmtl.study._api import run_study as run_study
+    from dmtl.study._plots._scaling import plot_scaling as plot_scaling
 else:
     __getattr__, __dir__, __all__ = make_lazy_exports(
         __name__,
@@ -106,6 +107,7 @@ else:
             "results._model.trained": ["Trained", "load"],
             "api._fit": ["fit"],
             "study._api": ["StudyResult", "run_study"],
+            "study._plots._scaling": ["plot_scaling"],
             "api.simulate": ["Result", "simulate"],
             "api.estimators": ["MultiTaskClassifier", "MultiTaskRegressor"],
         },

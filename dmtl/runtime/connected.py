@@ -294,7 +294,9 @@ class Connected(Backend):
         if config.timeline:
             from dmtl.runtime.links.timing import TimedExchange, Timing
 
-            self._timing = Timing([*self.nodes])
+            # A batch that has been formed already holds its members' screen, and would escape the timing.
+            batches = [vars(part.batch).get("node") for part in getattr(states, "batched", ())]
+            self._timing = Timing([*self.nodes, *filter(None, batches)])
             self.exchange = TimedExchange(self.exchange, self._timing)
 
     def run_rounds(self, states: States) -> States:

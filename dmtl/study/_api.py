@@ -108,14 +108,10 @@ class StudyResult:
         ConfigError
             If the study has no such metric, setting or value.
         """
-        pandas = import_optional_module("summary", "pandas", "pandas")
         if kind:
-            chart = self._make_chart(kind, metric, layout)
-            frame = pandas.DataFrame(chart.records)
-            frame.attrs["notes"] = chart.text.splitlines()
-            return frame
+            return self._make_chart(kind, metric, layout).to_frame()
         table = self._tabulate(metric, **layout)
-        frame = pandas.DataFrame(list_cells(table))
+        frame = import_optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
         if not table.parts:
             frame.insert(frame.columns.get_loc("mean"), "metric", table.layout.metric)
         frame.attrs["notes"] = list_legend(table)

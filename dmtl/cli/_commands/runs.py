@@ -167,7 +167,9 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
 
     from dmtl.cli.study import is_study, report_study
 
-    require_code_consent([], [], study.pop("trust_code"))
+    has_consent = study.pop("trust_code")
+    if "spectral-gap" in study["plots"]:  # No other part of a report runs the code that a folder names.
+        require_code_consent([], [], has_consent)
     for page in map(Path, runs):
         if html and page.suffix.lower() in (".html", ".htm") and not page.is_dir():
             stem = page.with_suffix("")

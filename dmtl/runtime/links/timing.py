@@ -63,6 +63,7 @@ class Timing:
             self._add_span("screen", start)
             return mixed
 
+        vars(call_screen)["by_coordinate"] = getattr(screen, "by_coordinate", False)  # It decides on batches.
         return call_screen
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
@@ -44,6 +44,12 @@ class Chart(NamedTuple):
     caption: str
     text: str
     """The table that is printed, with its notes."""
+
+    def to_frame(self) -> Any:
+        """Return the numbers as a frame, with the printed table in ``attrs["notes"]``."""
+        frame = import_optional_module("summary", "pandas", "pandas").DataFrame(self.records)
+        frame.attrs["notes"] = self.text.splitlines()
+        return frame
 
 
 def make_chart(kind: str, sweep: Sweep, width: int = 0) -> Chart:

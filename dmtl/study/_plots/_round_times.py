@@ -5,7 +5,7 @@ Theory of operation
 Each evaluation has the seconds of its process, so the time between the first and the last is that of the rounds alone,
 without the start and the end. With ``--timeline`` a process also sums the time of each phase, and of the twin, which
 is the run's copy without the attack. A round takes as long as in the slowest process, and whatever the others do not
-need of that time is waiting.
+need of that time is waiting. A long first wait is for a process that has started late, and is left out.
 """
 
 from __future__ import annotations
@@ -24,9 +24,11 @@ from dmtl.results.timeline import read_timings
 
 PHASES = ("computing", "screening", "waiting", "evaluating")
 _MAX_WARM_UP_SHARE = 0.25
+_MIN_RANKS_WITH_UNTIMED_SCREEN = 64
+"""Releases that recorded no cores did not time the screen of a process with this many ranks."""
 _IRRELEVANT_SETTINGS = (
     *("name", "out", "overwrite", "force", "format", "planning", "ranks", "seed", "timeline", "twin", "baseline"),
-    *("patience", "stall_warn", "returns"),
+    *("patience", "stall_warn", "returns", "truthful_scales"),
 )
 _SETTINGS_OF_SIZE = ("tasks", "data.tasks", "byzantine.count", "screen.b", "screen.f")
 
@@ -39,41 +41,49 @@ class RoundTime(NamedTuple):
     phases: Mapping[str, float]
     """The seconds of each of the ``PHASES``. It is empty for a run without ``--timeline``."""
     warnings: Sequence[str]
+    includes_twin: bool = False
 
 
 def measure_round(run: Run) -> RoundTime:
     """Return the time of a round since the run's latest start. Raise ConfigError if its files do not show that."""
     leaders = [*{(rank.start.get("host"), rank.start.get("pid")): rank for rank in run.ranks}.values()]
     if not run.config or len(run.ranks) < run.size or run.dead:
-        raise ConfigError(f"--plot scaling needs whole runs. {' '.join(run.warnings)}")
+        raise ConfigError(f"--plot scaling needs whole runs, which {run.folder} is not. {' '.join(run.warnings)}")
+    if "clock" in leaders[0].table:
+        raise ConfigError(f"{run.folder} has only simulated its delays. Run it under mpirun with --timeline.")
     totals, warm_up_shares = np.array([_measure_evaluations(run, rank) for rank in leaders]).T
-    seconds = float(totals.max())
-    warnings = [*run.warnings, *_check_cores(run, leaders)]
     rounds = np.array([rank.round - (rank.start.get("resumed") or 0) for rank in leaders])
-    sums = {}
-    warm_up_share = warm_up_shares.max()
-    for rank, _, timing in read_timings(run.folder):
-        sums[rank] = timing["sums"]
-        if calls := [span[3] / 1e6 for span in timing["spans"] if span[0] == "screen"]:  # Evaluations may be rare.
-            warm_up_share = max(warm_up_share, (calls[0] - max(calls[-2:])) / (seconds * rounds.max()))
-    if warm_up_share > _MAX_WARM_UP_SHARE:
-        warnings.append(
-            f"{run.folder}: {warm_up_share:.0%} of the time is due to slow first rounds, as when a screen or a method "
-            "is compiled. Give more --rounds."
+    timings = {rank: timing for rank, _, timing in read_timings(run.folder)}
+    is_split = all(rank.ended and rank.rank in timings for rank in leaders)
+    warnings = [*run.warnings, *_check_cores(run, leaders)]
+    phases = {}
+    if is_split:
+        screen, write, twin, send, wait, late_start, first_screen = (
+            np.array([_sum_phases(timings[rank.rank]) for rank in leaders]).T / rounds
         )
-    if not all(rank.ended and rank.rank in sums for rank in leaders):
-        if run.byzantine and run.config.get("twin"):
-            warnings.append(f"{run.folder}: its time includes the twin. Run it with --timeline, or --set twin=false.")
-        return RoundTime(len(leaders), seconds, {}, warnings)
-    screen, write, twin, send, wait = (
-        np.array([sums[rank.rank].get(phase, 0.0) for rank in leaders]) / rounds
-        for phase in ("screen", "write", "twin", "send", "wait")
-    )
-    seconds -= float(twin.max())  # The other processes wait for the slowest twin.
-    computing = np.maximum(totals - screen - write - twin - send - wait, 0).mean()
-    waiting = max(seconds - computing - screen.mean() - write.mean(), 0)
-    phases = dict(zip(PHASES, map(float, (computing, screen.mean(), waiting, write.mean())), strict=True))
-    return RoundTime(len(leaders), seconds, phases, warnings)
+        computing = np.maximum(totals - screen - write - twin - send - wait, 0).mean()
+        warm_up_shares = np.maximum(warm_up_shares - late_start / totals, first_screen / totals)
+        totals = totals - late_start - twin.max()  # The other processes wait for the slowest twin.
+        waiting = max(totals.max() - computing - screen.mean() - write.mean(), 0)
+        phases = dict(zip(PHASES, np.round([computing, screen.mean(), waiting, write.mean()], 9).tolist(), strict=True))
+        if "cores" not in leaders[0].start and run.size >= _MIN_RANKS_WITH_UNTIMED_SCREEN * len(leaders):
+            warnings.append(f"{run.folder}: its release may have counted screening as computing. Run it again.")
+    if warm_up_shares.max() > _MAX_WARM_UP_SHARE:
+        warnings.append(
+            f"{run.folder}: {warm_up_shares.max():.0%} of the time is due to slow first rounds, as when a screen or a "
+            "method is compiled. Give more --rounds."
+        )
+    has_twin = bool(run.byzantine and run.config.get("twin")) and "async" not in run.config.get("transport", "")
+    return RoundTime(len(leaders), float(totals.max()), phases, warnings, has_twin and not is_split)
+
+
+def _sum_phases(timing: Mapping[str, Any]) -> list[float]:
+    """Return the seconds of a process's phases, and by how much its first wait and screening exceed the later ones."""
+    seconds = [timing["sums"].get(phase, 0.0) for phase in ("screen", "write", "twin", "send", "wait")]
+    for phase in ("wait", "screen"):
+        durations = [span[3] / 1e6 for span in timing["spans"] if span[0] == phase] or [0.0]
+        seconds.append(max(durations[0] - np.median(durations), 0))
+    return seconds
 
 
 def _measure_evaluations(run: Run, rank: RankRun) -> tuple[float, float]:
@@ -116,13 +126,13 @@ def check_settings(runs: Sequence[Run]) -> list[str]:
             value, other_value = settings.get(key), other_settings.get(key)
             is_hyperparameter = key.startswith(("algorithm.", "task.")) and isinstance(value or other_value, float)
             is_length = key in ("rounds", "eval_every") and "chosen_rounds" in run.config.get("planning", {})
-            is_shape = key.startswith("topology.") and key != "topology.name"
+            is_shape = key.startswith("topology.") and key != "topology.name" and run.size != first.size
             if value == other_value or (key in _SETTINGS_OF_SIZE and run.size != first.size):
                 continue
             if not is_same_problem and (is_hyperparameter or is_length or is_shape):
                 warnings.append(f"the runs also differ in {key}, which may follow from their ranks or seeds.")
             else:
-                differences.append(escape_controls(f"{key} ({value!r} and {other_value!r})"))
+                differences.append(escape_controls(f"{key} ({value} and {other_value})"))
         if differences:
             raise ConfigError(
                 f"{first.folder} and {run.folder} differ in {join_first_items(differences, 3)}. --plot scaling needs "

@@ -54,7 +54,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         records.append({"panel": "", "line": line, "graph": graph, "spectral_gap": gap, "metric": metric})
         records[-1] |= {"mean": cost.mean, "spread": cost.spread, "distance": distance}
         records[-1] |= {"seeds": len(seeds), "arrived": arrived}
-        text = f"{cost.mean:.0f}" + f" ± {cost.spread:.0f}" * (len(seeds) > 1)
+        text = f"{cost.mean:.0f}" + f" +- {cost.spread:.0f}" * (len(seeds) > 1)
         if arrived < len(seeds):
             rounds = max(seed.rounds for seed in seeds)
             text = f"not in {rounds:.0f} rounds" if np.isfinite(distance) else "diverged"
@@ -104,7 +104,7 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
 
 
 def _draw_costs(records: Records, metric: str, width: float) -> Figure:
-    """Draw the costs with the reference slopes. A point that has not arrived is a cross above them, with its distance."""
+    """Draw the costs and the reference slopes. A point that has not arrived is a cross above, with its distance."""
     from matplotlib.ticker import StrMethodFormatter
 
     figure, (axes,) = make_panels([""], width, 3, 3.2)
