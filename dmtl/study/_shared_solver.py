@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from dmtl.algorithms.common.solvers import allows_fast_solver
@@ -20,7 +21,8 @@ from dmtl.experiment._defence.auto_screen import is_screen_auto
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import describe_as_spec, find_builtin_method, make_from_spec, parse_spec
+from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.specs import Given, Spec, describe_as_spec, find_builtin_method, make_from_spec, parse_spec
 from dmtl.study._common_plans import plan_connected_draw
 
 __all__ = ["apply_shared_solver", "choose_solvers", "describe_solvers", "has_own_solver"]
@@ -67,11 +69,18 @@ def apply_shared_solver(raw_config: Settings, solvers: Solvers) -> dict[str, Any
         return dict(raw_config)
     spec = parse_spec(raw_config["algorithm"], "algorithm")
     if "form" in solver_settings and "form" not in spec:
-        candidate_config = {**raw_config, "algorithm": spec | dict(solver_settings)}
+        candidate_config = {**raw_config, "algorithm": _change_settings(spec, **solver_settings)}
         run = _try_plan(candidate_config)
         if run and not is_screened_variant(run.config.algorithm):
             return candidate_config
-    return {**raw_config, "algorithm": spec | {"solver": solver_settings["solver"]}}
+    return {**raw_config, "algorithm": _change_settings(spec, solver=solver_settings["solver"])}
+
+
+def _change_settings(spec: Spec, **changes: str) -> Spec:
+    """Return a spec with other settings. A method of the user's own class stays an object, since no name finds it."""
+    if type(spec) is Given and spec["name"] not in BUILTIN["algorithm"]:
+        return Given(spec | changes, replace(spec.component, **changes))
+    return spec | changes
 
 
 def describe_solvers(solvers: Solvers) -> list[str]:
