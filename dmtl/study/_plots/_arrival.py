@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from statistics import fmean
 from typing import Any, NamedTuple
 
@@ -95,7 +96,7 @@ def measure_arrival(settings: Mapping[str, Any], result: Result) -> Arrival:
         raise ConfigError("repeating it gives other models, as with changed data or code, or a corrected method")
     minimiser = objective.find_minimiser(_stack_models(plan, end), MAX_DISTANCE / 100)
     approach = _Approach(plan, minimiser, 2 * end.round + 100 if plan.config.stop else np.inf)
-    plan = plan_for_runner(msgspec.structs.replace(plan.config, stop="", eval_every=1))
+    plan = replace(plan, config=msgspec.structs.replace(plan.config, stop="", eval_every=1))
     try:
         with suppress(_ApproachEndedError):
             Runner(plan, observers=[approach], progress=False).run(judge=False)

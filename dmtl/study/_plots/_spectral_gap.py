@@ -60,18 +60,19 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
             text = f"not in {rounds:.0f} rounds" if np.isfinite(distance) else "diverged"
             text += f" ({arrived} of {len(seeds)} seeds arrived)" * bool(arrived)
         rows.append([line, graph, f"{gap:.3g}", text, f"{distance:.3g}"])
+    drawn_records = [record for record in records if record["spectral_gap"] > 0 and record["mean"] != 0]
     notes = [
         f"The {metric}{' that a rank sends' * (metric == 'bytes')} until the honest models are within {MAX_DISTANCE:g} "
-        "of their central minimiser, relative to its norm. Runs are repeated without their stopping criterion, until "
-        "they arrive, come no closer, or have used all their rounds."
+        "of the minimiser of their run's objective, relative to its norm. Runs are repeated without their stopping "
+        "criterion, until they arrive, come no closer, or have used all their rounds."
     ]
     if any(len(seeds) > 1 for seeds in points.values()):
         notes.append("Costs are means over seeds with 95 % intervals, and the distance is the largest.")
     if any(seed.is_goal_assumed for seeds in points.values() for seed in seeds):
         notes.append("Your own method is taken to seek one common model, unless it extends a built-in one.")
-    notes += ["A graph whose gap is 0 is not drawn."] * any(record["spectral_gap"] <= 0 for record in records)
+    notes += ["A gap or cost of 0 is not drawn."] * (len(drawn_records) < len(records))
     caption = " ".join([*notes, *omissions])
-    figure = _draw_costs([record for record in records if record["spectral_gap"] > 0], metric, WIDTHS[width or 1])
+    figure = _draw_costs(drawn_records, metric, WIDTHS[width or 1])
     return Chart(figure, records, caption, f"{format_aligned_rows(rows, 2)}\n\n{wrap_to_terminal(caption)}\n")
 
 

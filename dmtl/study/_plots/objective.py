@@ -20,6 +20,7 @@ from dmtl.core.task import Smooth
 from dmtl.core.types import Mat
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.specs import find_builtin_method
 from dmtl.network.spectrum import Laplacian
 from dmtl.tasks.linear import LinearTask
 
@@ -149,11 +150,8 @@ class Objective:
 
 def name_base_method(plan: Plan) -> str:
     """Return the name of a run's method, or of the built-in one that it extends, or else an empty string."""
-    if (name := str(plan.config.algorithm["name"])) in BUILTIN["algorithm"]:
-        return name
-    names = {path: name for name, path in reversed([*BUILTIN["algorithm"].items()])}
-    paths = (f"{base.__module__}:{base.__name__}" for base in type(plan.method).__mro__)
-    return next(filter(None, map(names.get, paths)), "")
+    name = str(plan.config.algorithm["name"])
+    return name if name in BUILTIN["algorithm"] else find_builtin_method(plan.method)
 
 
 def _build_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penalty:
