@@ -25,6 +25,7 @@ from dmtl.study.statistics import compute_mean_interval
 from dmtl.study.tables import format_aligned_rows
 
 if TYPE_CHECKING:
+    from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
 _GRAPH_SETTINGS = ("topology", "ranks", "tasks", "weights")
@@ -91,7 +92,9 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
             key = (", ".join(labels.values()) or result.setup.get("algorithm", "all runs"), graph)
             try:
                 if result.failed or result.key not in sweep.grid.settings:
-                    raise ConfigError("it failed" if result.failed else "its settings are missing; run the study again")
+                    raise ConfigError(
+                        "its run failed" if result.failed else "its settings are missing; run the study again"
+                    )
                 points[key].append(measure_arrival(sweep.grid.settings[result.key], result))
             except ConsentError:
                 raise
@@ -124,10 +127,21 @@ def _draw_costs(records: Records, metric: str, width: float) -> Figure:
             spot = (point["spectral_gap"], 0.97 - 0.1 * crossed_lines.index(line))
             style = {"color": colour, "transform": axes.get_xaxis_transform()}
             axes.plot(*spot, "x", ms=4, **style)
-            axes.text(spot[0], spot[1] - 0.055, f"{point['distance']:.2g}", ha="center", size=6, **style)
+            text = f"{point['distance']:.2g}".replace("inf", "diverged")
+            axes.text(spot[0], spot[1] - 0.055, text, ha="center", size=6, **style)
     axes.plot([], [], "kx", ms=4, label="not arrived, with distance" if crossed_lines else "")
-    for power, label, dashes in ((1, "1/gap", "--"), (0.5, "1/√gap", ":")):
-        axes.plot(gaps, min(costs) * (gaps[-1] / gaps) ** power, dashes, color="0.5", lw=0.8, label=f"slope {label}")
+    axes.fill_between([0, 1], 1 - 0.1 * len(crossed_lines), 1, color="0.95", transform=axes.transAxes, zorder=1.8)
+    has_costs = any(record["mean"] > 0 for record in records)
+    for power, label, dashes in ((1, "1/gap", "--"), (0.5, "1/√gap", ":")) * has_costs:
+        axes.plot(
+            gaps,
+            min(costs) * (gaps[-1] / gaps) ** power,
+            dashes,
+            color="0.5",
+            lw=0.8,
+            label=f"slope {label}",
+            zorder=1.7,
+        )
     span = (2.5 * max(costs) / min(costs)) ** (1 / max(1 - 0.1 * len(crossed_lines), 0.3))
     set_log_scale(axes, span)
     set_log_scale(axes, 100 if gaps[-1] > 20 * gaps[0] else 1, "x")
@@ -137,5 +151,18 @@ def _draw_costs(records: Records, metric: str, width: float) -> Figure:
     if span < 100:
         axes.yaxis.set_minor_formatter(StrMethodFormatter("{x:,.0f}"))
     style_axes(axes)
+    axes.tick_params(which="both", length=3, pad=3, left=has_costs, labelleft=has_costs)
+    _name_graphs(axes, records)
     add_legend(figure)
     return figure
+
+
+def _name_graphs(axes: Axes, records: Records) -> None:
+    """Name the graphs above the panel, except where a name would cover that of a smaller gap."""
+    names: dict[float, str] = {}
+    for record in records:
+        if record["spectral_gap"] > max(names, default=0) * np.divide(*axes.get_xlim()) ** -0.04:
+            names[record["spectral_gap"]] = escape_label(record["graph"])
+    top = axes.secondary_xaxis("top")
+    top.set_xticks([*names], [*names.values()], size=6, rotation=40, ha="left", rotation_mode="anchor")
+    top.minorticks_off()
