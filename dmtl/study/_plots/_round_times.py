@@ -30,6 +30,7 @@ _IRRELEVANT_SETTINGS = (
     *("name", "out", "overwrite", "force", "format", "planning", "ranks", "seed", "timeline", "twin", "baseline"),
     *("patience", "stall_warn", "returns", "truthful_scales"),
 )
+_SETTINGS_OF_LENGTH = ("rounds", "eval_every", "checkpoint_every")
 _SETTINGS_OF_SIZE = ("tasks", "data.tasks", "byzantine.count", "screen.b", "screen.f")
 
 
@@ -125,7 +126,7 @@ def check_settings(runs: Sequence[Run]) -> list[str]:
         for key in {**settings, **other_settings}:
             value, other_value = settings.get(key), other_settings.get(key)
             is_hyperparameter = key.startswith(("algorithm.", "task.")) and isinstance(value or other_value, float)
-            is_length = key in ("rounds", "eval_every") and "chosen_rounds" in run.config.get("planning", {})
+            is_length = key in _SETTINGS_OF_LENGTH and "chosen_rounds" in run.config.get("planning", {})
             is_shape = key.startswith("topology.") and key != "topology.name" and run.size != first.size
             if value == other_value or (key in _SETTINGS_OF_SIZE and run.size != first.size):
                 continue

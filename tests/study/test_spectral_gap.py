@@ -1,0 +1,92 @@
+"""The rounds to the minimiser against the spectral gap of a study's graphs."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+
+import networkx as nx
+import numpy as np
+import pandas as pd
+import pytest
+
+import dmtl as package
+from dmtl.algorithms import Laplacian
+from tests.support.commands import dmtl
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+SMALL = {"data": "synthetic:features=3", "ranks": 4, "seeds": 1}
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@dataclass(frozen=True)
+class OwnLaplacian(Laplacian):
+    pass
+
+
+@dataclass(frozen=True)
+class OwnMean(package.Screen):
+    def __call__(self, rows, weights, memory, task, view):
+        return package.Mixed(weights @ rows, np.ones(len(rows) - 1))
+
+
+def test_pdmm_needs_89_rounds_on_a_ring_of_16_and_diffusion_never_arrives():
+    over = ["--over", "algorithm=pdmm,diffusion", "--over", "topology=ring"]
+    assert not dmtl("study", "--ranks", "16", *over, "--seeds", "1", "--jobs", "1", "--out", "study").code
+    done = dmtl("report", "study", "--plot", "spectral-gap", "--figure", "figure.svg")
+    pdmm, diffusion = pd.read_csv("figure.csv").to_dict("records")
+    assert pdmm["spectral_gap"] == pytest.approx(2 / 3 * (1 - np.cos(np.pi / 8)))
+    assert (pdmm["mean"], pdmm["arrived"]) == (89, 1)
+    assert np.isnan(diffusion["mean"])
+    assert diffusion["distance"] == pytest.approx(0.6, abs=0.05)
+    assert "not in" in done.stdout
+
+
+def test_a_coupled_method_of_the_user_arrives_on_own_graphs_behind_an_own_screen():
+    graphs = {"path": nx.path_graph(4), "star": nx.star_graph(3)}
+    options = SMALL | {"algorithm": OwnLaplacian(), "screen": OwnMean(), "seeds": 2}
+    study = package.run_study({"topology": graphs}, rounds=80, **options)
+    table = study.summary("bytes", kind="spectral-gap")
+    assert table[["graph", "arrived"]].to_numpy().tolist() == [["path", 2], ["star", 2]]
+    assert table["spread"].notna().all()
+    rounds = study.summary(kind="spectral-gap")["mean"]
+    assert table["mean"].tolist() == (rounds * 1.5 * 4 * 8).tolist()  # A rank sends 4 numbers to 1.5 neighbours.
+
+
+def test_runs_without_a_minimiser_are_left_out_with_advice():
+    study = package.run_study({"topology": ["ring"], "algorithm": ["laplacian:strength=auto", "local"]}, **SMALL)
+    notes = " ".join(study.summary(kind="spectral-gap").attrs["notes"])
+    assert "minimises no objective" in notes
+    assert "methods such as pdmm" in notes
+    assert "A gap or cost of 0 is not drawn" in notes
+    with pytest.raises(package.ConfigError, match="would be empty"):
+        study.plot(kind="spectral-gap", where={"algorithm": "laplacian:strength=auto"})
+    with pytest.raises(package.ConfigError, match="Give rounds or bytes"):
+        study.plot("loss", kind="spectral-gap")
+
+
+def test_a_run_that_cannot_be_repeated_is_not_drawn():
+    package.run_study({"topology": ["ring"]}, algorithm="pdmm", rounds=5, out="study", **SMALL)
+    runs = [json.loads(line) for line in Path("study/runs.jsonl").read_text("utf-8").splitlines()]
+    for run in runs:
+        run["rows"][0]["loss"] += 0.01
+    Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs), "utf-8")
+    assert "repeating it gives other models" in dmtl("report", "study", "--plot", "spectral-gap").stderr
+
+
+def test_the_code_that_a_stored_study_names_runs_only_with_consent():
+    Path("first.py").write_text("def screen(rows):\n    return rows[0]\n", "utf-8")
+    package.run_study({"topology": ["ring"]}, screen="first.py:screen", rounds=3, out="study", **SMALL)
+    Path("second.py").write_text("open('ran', 'w').close()\n" + Path("first.py").read_text("utf-8"), "utf-8")
+    grid = Path("study/study.json")
+    grid.write_text(grid.read_text("utf-8").replace("first.py", "second.py"), "utf-8")
+    command = ["report", "study", "--plot", "spectral-gap", "--figure", "figure.svg"]
+    assert "add --trust-code" in dmtl(*command).stderr
+    assert not Path("ran").exists()
+    assert not dmtl(*command, "--trust-code").code
+    assert Path("ran").exists()
