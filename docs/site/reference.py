@@ -47,6 +47,7 @@ SEPARATE = ("algorithm", "attack", "screen")
 
 GROUPS = {
     "Run a network": ("simulate", "Result", "run_study", "StudyResult", "plan", "Plan", "Config", "Topology"),
+    "Scaling": ("plot_scaling",),
     "Trained models": ("load", "Trained"),
     "A training loop of your own": ("join", "spawn", "launch", "Peer", "lightning_callback", "trainer_callback"),
     "Estimators for scikit-learn": ("MultiTaskRegressor", "MultiTaskClassifier"),

@@ -33,6 +33,7 @@ ELSEWHERE = {
     "--transport async": "tests/mpi/test_async_run.py",
     "-- python train.py": "a script of the user: tests/cli/test_batch.py",
     "dmtl doctor --ranks 2": "the launcher and the library: tests/mpi/test_doctor.py",
+    "--plot scaling": "runs on several processes: tests/study/test_scaling.py",
     "dmtl rejoin": "a rank that joins a running network: tests/mpi/test_return.py",
     "dmtl launch": "ranks connected by TCP: tests/mpi/test_hosts.py",
     "file:/local/": "a file on each host: tests/mpi/test_own_rows.py",
