@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from importlib import import_module
 from pathlib import Path
 
 import networkx as nx
@@ -12,27 +12,24 @@ import pandas as pd
 import pytest
 
 import dmtl as package
-from dmtl.algorithms import Laplacian
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 SMALL = {"data": "synthetic:features=3", "ranks": 4, "seeds": 1}
+OWN_CODE = """
+from dmtl.algorithms import Laplacian
+
+class OwnLaplacian(Laplacian):
+    pass
+
+def weighted_mean(rows, weights):
+    return weights @ rows
+"""
 
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-
-
-@dataclass(frozen=True)
-class OwnLaplacian(Laplacian):
-    pass
-
-
-@dataclass(frozen=True)
-class OwnMean(package.Screen):
-    def __call__(self, rows, weights, memory, task, view):
-        return package.Mixed(weights @ rows, np.ones(len(rows) - 1))
 
 
 def test_pdmm_needs_89_rounds_on_a_ring_of_16_and_diffusion_never_arrives():
@@ -47,9 +44,12 @@ def test_pdmm_needs_89_rounds_on_a_ring_of_16_and_diffusion_never_arrives():
     assert "not in" in done.stdout
 
 
-def test_a_coupled_method_of_the_user_arrives_on_own_graphs_behind_an_own_screen():
+def test_a_coupled_method_of_the_user_arrives_on_own_graphs_behind_an_own_screen(tmp_path, monkeypatch):
+    Path("own_gap_rules.py").write_text(OWN_CODE, "utf-8")  # For a class here, the study would hash all tests.
+    monkeypatch.syspath_prepend(tmp_path)
+    own = import_module("own_gap_rules")
     graphs = {"path": nx.path_graph(4), "star": nx.star_graph(3)}
-    options = SMALL | {"algorithm": OwnLaplacian(), "screen": OwnMean(), "seeds": 2}
+    options = SMALL | {"algorithm": own.OwnLaplacian(), "screen": own.weighted_mean, "seeds": 2}
     study = package.run_study({"topology": graphs}, rounds=80, **options)
     table = study.summary("bytes", kind="spectral-gap")
     assert table[["graph", "arrived"]].to_numpy().tolist() == [["path", 2], ["star", 2]]
