@@ -279,7 +279,7 @@ def compute_topology_facts(topology: Topology) -> Facts:
     unweighted_graph = as_networkx(links)
     column_sums = self_weights + np.bincount(links.source, values, n)
     undirected_pairs = build_links(links.pairs, n, directed=False).pairs
-    second_eigenvalue = _compute_second_eigenvalue(topology)
+    second_eigenvalue = compute_second_eigenvalue(topology)
     return Facts(
         ranks=n,
         edges=len(links.pairs),
@@ -316,7 +316,7 @@ def _compute_diameter(links: Links) -> int | None:
     return int(max_distance) if np.isfinite(max_distance) else None
 
 
-def _compute_second_eigenvalue(topology: Topology) -> float | None:
+def compute_second_eigenvalue(topology: Topology) -> float | None:
     """Return the second largest absolute eigenvalue of the weights, or None for a large asymmetric matrix."""
     mixing = topology.mixing
     if topology.size <= MAX_DENSE_RANKS:

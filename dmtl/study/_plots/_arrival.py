@@ -23,12 +23,12 @@ from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.types import Mat
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.network.topology import _compute_second_eigenvalue
+from dmtl.network.topology import compute_second_eigenvalue
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer
 from dmtl.runtime.runner import Runner
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective, name_base_method
-from dmtl.study._plots.sources import _WITHOUT_FILES
+from dmtl.study._plots.sources import WITHOUT_FILES
 from dmtl.study._results import Result
 
 MAX_DISTANCE = 1e-4
@@ -76,10 +76,8 @@ def measure_arrival(settings: Mapping[str, Any], result: Result) -> Arrival:
     """Repeat a run until it is near its minimiser. Raise ConfigError, with a clause that says why, if it has none."""
     if parse_config(settings).asynchronous:
         raise ConfigError("asynchronous ranks have no common rounds")
-    plan = plan_for_runner(
-        parse_config({**settings, **_WITHOUT_FILES, "transport": "simulated", "on_failure": "abort"})
-    )
-    if plan.changing or (eigenvalue := _compute_second_eigenvalue(plan.topology)) is None:
+    plan = plan_for_runner(parse_config({**settings, **WITHOUT_FILES, "transport": "simulated", "on_failure": "abort"}))
+    if plan.changing or (eigenvalue := compute_second_eigenvalue(plan.topology)) is None:
         raise ConfigError("no spectral gap is known for a graph that changes, or is large and directed")
     if (method := name_base_method(plan)) and method not in CONVEX_METHODS:
         raise ConfigError(f"no minimiser is known for {method}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -125,7 +125,7 @@ def _draw_costs(records: Records, metric: str, width: float) -> Figure:
         axes.errorbar(x, y, spread, fmt=f"{marker}-", color=colour, ms=3.5, lw=0.9, label=escape_label(line))
         for point in (point for point in points if np.isnan(point["mean"])):
             spot = (point["spectral_gap"], 0.97 - 0.1 * crossed_lines.index(line))
-            style = {"color": colour, "transform": axes.get_xaxis_transform()}
+            style: dict[str, Any] = {"color": colour, "transform": axes.get_xaxis_transform()}
             axes.plot(*spot, "x", ms=4, **style)
             text = f"{point['distance']:.2g}".replace("inf", "diverged")
             axes.text(spot[0], spot[1] - 0.055, text, ha="center", size=6, **style)

@@ -38,7 +38,7 @@ from dmtl.study._setup import describe_setup
 from dmtl.study.statistics import METHOD_SETTINGS, Layout, describe_comparison
 from dmtl.study.tables import condense_notes
 
-_WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
+WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
 
 
 @dataclass
@@ -120,7 +120,7 @@ class Source:
         if config.transport == "async":
             raise ConfigError("asynchronous ranks cannot be repeated; take --transport simulated-async")
         timing = {} if config.asynchronous else {"transport": "simulated", "on_failure": "abort"}
-        plan = plan_for_runner(parse_config({**self.settings, **_WITHOUT_FILES, **timing}))
+        plan = plan_for_runner(parse_config({**self.settings, **WITHOUT_FILES, **timing}))
         objective = Objective(plan) if is_objective_needed else None
         log = CourseLog(plan, objective)
         disagreement = DisagreementLog(plan)
