@@ -38,10 +38,10 @@ dmtl study --data digits --ranks 10 --topology complete --algorithm diffusion --
 Further arguments are settings, as in `mine.py:trim:f=3`. In Python, write `screen=trim`, or give
 [an object or a subclass of `dmtl.Screen`](python.md#methods-and-screens).
 
-The rank's own vector replaces lost, withheld and invalid messages: all for your screen, and for a built-in one only
-as many as keep its strength. Inactive links give no rows, except up to a class's `least_neighbours()`, the fewest with
-which it works. An open budget is lowered until all ranks have that many. `--set equal_screens=true` gives every screen
-a row for every link, which slows medians, and one default step. `strength=auto` then reads no trust.
+Your screen gets the rank's own vector for each lost, withheld or invalid message. A built-in one gets only enough
+copies to withstand its budget. Inactive links give no rows, except up to a class's `least_neighbours()`, the fewest
+with which it works. An unstated `b` or `f` is lowered until all ranks have that many. `--set equal_screens=true` gives
+every screen a row for every link, which slows medians, and one default step. `strength=auto` then reads no trust.
 
 Test a screen with `diffusion`, which shows its failures. `laplacian:strength=auto` hides them, because ranks weaken
 their coupling if messages do not fit their rows.
