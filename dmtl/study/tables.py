@@ -118,10 +118,10 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
             entries.append((sign, f"{meaning}."))
     if any(cell.own is not None for cell in cells):
         entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
-    for (row, column), cell in table.cells.items():
-        if cell.all_honest is not None:
+    for (row, column), ruined_cell in table.cells.items():
+        if ruined_cell.all_honest is not None:
             name = " ".join(filter(None, (*row, column and _name_column(table, column))))
-            example = f"{_format_number(cell.all_honest)} for {name}"
+            example = f"{_format_number(ruined_cell.all_honest)} for {name}"
             entries.append(("all", f"{RUINED_TEXT}, such as {example}. These cells get no star."))
             break
     if any(cell.best for cell in cells):

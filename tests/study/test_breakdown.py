@@ -2,6 +2,8 @@
 
 import json
 import pickle
+import re
+import shutil
 
 import numpy as np
 import pytest
@@ -210,6 +212,21 @@ def test_python_draws_the_worst_attack_on_any_screen():
     assert points["tolerates"].tolist() == ["1", "2", "any", "not stated"]
     assert points[["worst_attack", "broken"]].to_numpy()[0].tolist() == ["gaussian:100", 1]
     assert study.plot(kind="breakdown").axes[0].get_xlabel() == "Byzantine ranks"
+
+
+def test_the_breakdown_runs_a_study_s_code_only_with_consent(tmp_path):
+    (tmp_path / "own.py").write_text("def keep(rows):\n    return rows[0]\n")
+    dmtl.run_study({"byzantine": [1]}, seeds=1, screen=f"{tmp_path}/own.py:keep", out=tmp_path / "first", **SMALL)
+    shutil.copytree(tmp_path / "first", tmp_path / "other")
+    shutil.copy(tmp_path / "own.py", tmp_path / "new.py")
+    for path in (tmp_path / "other").glob("*.json*"):
+        path.write_text(re.sub(r',? ?"capacity": "[^"]*"', "", path.read_text()).replace("own.py", "new.py"))
+    for folder, flags, text in (
+        ("first", [], "not stated"),
+        ("other", [], "--trust-code"),
+        ("other", ["--trust-code"], "not stated"),
+    ):
+        assert text in CliRunner().invoke(cli, ["report", str(tmp_path / folder), "--plot", "breakdown", *flags]).stdout
 
 
 def test_perfect_links_lack_no_messages_even_in_a_study_of_0_21_0(tmp_path):

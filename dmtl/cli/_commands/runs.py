@@ -149,7 +149,7 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     help="Of a study: show its worst value, not the mean over all. With rank, or SETTING,rank: the worst honest rank.",
 )
 @click.option("--no-baseline", is_flag=True, help="Draw errors without comparing them with learning alone.")
-@click.option("--trust-code", is_flag=True, help="Let --plot spectral-gap run the code that a study names.")
+@click.option("--trust-code", is_flag=True, help="Let breakdown and spectral-gap run a study's code.")
 def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
     """Show and compare the results of runs, or of a study.
 
@@ -168,7 +168,7 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
     from dmtl.cli.study import is_study, report_study
 
     has_consent = study.pop("trust_code")
-    if "spectral-gap" in study["plots"]:  # No other part of a report runs the code that a folder names.
+    if {"breakdown", "spectral-gap"} & {*study["plots"]}:  # No other part of a report runs a folder's code.
         require_code_consent([], [], has_consent)
     for page in map(Path, runs):
         if html and page.suffix.lower() in (".html", ".htm") and not page.is_dir():
