@@ -94,8 +94,8 @@ def cli() -> None:
           --topology random-regular:d=6 --byzantine 2 --attack sign-flip \\
           --algorithm empirical-bayes
     Vary the attackers or the graph:
-      dmtl study --data digits --ranks 10 --screen median \\
-          --over byzantine=0,2 --over topology=complete,small-world:k=6
+      dmtl study --data digits --ranks 10 --rounds 60 --screen median \\
+          --over byzantine=0..2 --over topology=complete,small-world:k=6
     Fit a model for each task of your own table:
       dmtl fit table.csv --target COLUMN --task COLUMN --out model
 

@@ -40,8 +40,11 @@ ELSEWHERE = {
     "dmtl leaderboard own.py": "tests/study",
     "dmtl fetch": "a download: tests/data/test_published.py",
     "--data school": "a file in the cache: tests/data/test_published.py",
-    "dmtl report related": "the README's study: tests/docs/test_examples.py",
-    "auto --topology random-regular:d=6 --ranks 10": "65 tasks on ten processes: tests/mpi/test_groups.py",
+    "--out attacks": "the README's figure: tests/docs/test_examples.py",
+    "dmtl report attacks": "the same",
+    "--out graphs": "the same",
+    "dmtl report graphs": "the same",
+    "dmtl run --data watch --test 0.5": "the README's first run: tests/docs/test_examples.py",
     "examples/": "tests/docs/test_examples.py",
 }
 """part of a command -> why it is not run here, or where it is"""
