@@ -18,6 +18,7 @@ from __future__ import annotations
 import sys as _sys
 from typing import TYPE_CHECKING
 
+from dmtl._own_code import watch_imports as _watch_imports
 from dmtl.core.lazy import make_lazy_exports
 from dmtl.legacy.calls import add_former_interface as _with_former
 from dmtl.legacy.paths import install_finder as _install
@@ -111,6 +112,7 @@ else:
         },
     )
     __getattr__ = _with_former(__getattr__)
+    _watch_imports()
     _install()
     if "--dmtl" in _sys.argv[1:]:  # now, because a script parses its arguments before it joins
         from dmtl.peer.options import take_from_command_line as _take

@@ -5,24 +5,20 @@ from __future__ import annotations
 import sys
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import PathFinder
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from dmtl._own_code import RUN_SOURCES, has_edited_code
 from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.legacy.members import restore_former_members
 
 __all__ = ["describe_user_frames", "guard_imports", "load_object", "run_checks"]
-
-LOADED_SOURCES: dict[str, tuple[ModuleSpec, bytes]] = {}
-"""The spec of each imported module of the user, and the content from which it was loaded, by its file."""
-RUN_SOURCES: dict[str, bytes] = {}
-"""The content with which each FILE.py was run."""
 
 _MAX_FRAMES = 8
 _LIBRARIES = frozenset((*sys.stdlib_module_names, "numpy", "scipy", "torch"))
@@ -58,9 +54,8 @@ def load_object(import_path: str, purpose: str) -> Any:
         raise ConfigError(f"{purpose} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
     run_checks(import_path)
     restore_former_members()
-    with _record_sources():
-        is_file = location.endswith(".py")
-        module = _load_file(str(Path(location).resolve()), location) if is_file else _load_module(location)
+    is_file = location.endswith(".py")
+    module = _load_file(str(Path(location).resolve()), location) if is_file else _load_module(location)
     if not hasattr(module, name):
         defined_names = [
             key for key, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__
@@ -69,42 +64,14 @@ def load_object(import_path: str, purpose: str) -> Any:
     return getattr(module, name)
 
 
-def is_user_file(spec: ModuleSpec) -> bool:
-    """Return whether a module has a file, and belongs neither to an installed library nor to Python or dmtl."""
-    package = spec.name.partition(".")[0]
-    is_library = package == "dmtl" or package in sys.stdlib_module_names
-    return spec.has_location and not (is_library or is_installed(str(spec.origin)))
-
-
-def is_installed(path: str) -> bool:
-    """Return whether a file lies in a folder of installed libraries."""
-    return "/site-packages/" in path or "/dist-packages/" in path
-
-
-@contextmanager
-def _record_sources() -> Iterator[None]:
-    """Add the user's modules that a ``with`` block imports to ``LOADED_SOURCES``."""
-    module_count = len(sys.modules)
-    try:
-        yield
-    finally:
-        for module in [*sys.modules.values()][module_count:]:
-            spec = getattr(module, "__spec__", None)
-            if isinstance(spec, ModuleSpec) and is_user_file(spec) and not spec.name.endswith(".py"):
-                with suppress(OSError):
-                    LOADED_SOURCES[str(spec.origin)] = spec, Path(str(spec.origin)).read_bytes()
-
-
 def forget_edited_files() -> None:
     """Have each FILE.py run again at its next use, if any loaded code of the user has been edited.
 
     Imported modules stay as they are, because the user's program may hold them too.
     """
-    for path, source in [*RUN_SOURCES.items(), *((path, source) for path, (_, source) in LOADED_SOURCES.items())]:
-        with suppress(OSError):
-            if Path(path).read_bytes() != source:
-                _load_file.cache_clear()
-                RUN_SOURCES.clear()
+    if has_edited_code():
+        _load_file.cache_clear()
+        RUN_SOURCES.clear()
 
 
 @cache

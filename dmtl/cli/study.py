@@ -147,7 +147,7 @@ def compute_study(
     study_plan = plan_study(
         study, format_version, resolve_entries, is_dry=is_dry_run, is_part=part_count > 1 and not is_dry_run, mpi=mpi
     )
-    grid = keep_former_keys(path, study_plan.grid)
+    grid = keep_former_keys(path, study_plan.grid, is_dry_run)
     runs = grid.settings
     results = {key: run for key, run in read_finished_runs(path, runs).items() if run.is_final}
     assigned_keys = set(list(runs)[part_index::part_count])

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from dmtl.experiment.config import Config, get_true_format, parse_config, select_result_settings
+from dmtl.experiment.config import Config, get_true_format, hash_settings, parse_config, select_result_settings
 from dmtl.experiment.user_code import list_source_files
 from dmtl.formats.settings import map_specs
 
@@ -46,7 +46,7 @@ def hash_run(config: Config, ranks: int, inputs_hash: str, run_format: int = 0) 
         return {key: value for key, value in spec.items() if (kind, spec["name"], key, value) not in omitted}
 
     settings = {**select_result_settings(config), "rounds": 0, "eval_every": 0, "ranks": ranks}
-    return _hash_settings(map_specs(settings, strip_defaults), inputs_hash)
+    return hash_settings((map_specs(settings, strip_defaults), inputs_hash))
 
 
 def hash_stored_run(settings: Mapping[str, Any], inputs_hash: str) -> str:
@@ -64,10 +64,4 @@ def hash_job(config: Config, inputs_hash: str) -> str:
     # Without --out the name of the run folder is derived from the data path, so the paths must be equal.
     if config.out and "path" in settings["data"]:
         settings["data"] = {**settings["data"], "path": ""}
-    return _hash_settings(settings, inputs_hash)
-
-
-def _hash_settings(settings: Mapping[str, Any], inputs_hash: str) -> str:
-    """Return the hexadecimal SHA-256 hash of the settings, as JSON with sorted keys, and of the hash of the inputs."""
-    payload = msgspec.json.encode((settings, inputs_hash), order="deterministic")
-    return hashlib.sha256(payload).hexdigest()
+    return hash_settings((settings, inputs_hash))

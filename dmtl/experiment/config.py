@@ -560,7 +560,12 @@ def select_result_settings(config: Config) -> dict[str, Any]:
 
 def hash_config(config: Config) -> str:
     """Return the hexadecimal hash of the settings that can change a result."""
-    return hashlib.sha256(msgspec.json.encode(select_result_settings(config), order="deterministic")).hexdigest()
+    return hash_settings(select_result_settings(config))
+
+
+def hash_settings(settings: Any) -> str:
+    """Return the hexadecimal SHA-256 hash of settings, as JSON with sorted keys."""
+    return hashlib.sha256(msgspec.json.encode(settings, order="deterministic")).hexdigest()
 
 
 def _drop_none(value: Any) -> Any:

@@ -74,7 +74,7 @@ class _Start(msgspec.Struct):
     """The hash of the inputs."""
     data_hash: str = ""
     code_hashes: dict[str, str] = {}
-    """For a run that names Python files, the hash of each. ``data_hash`` then covers the other inputs."""
+    """The hash of each file of the user's code. If the run names any, ``data_hash`` covers the other inputs."""
     time: float = 0.0
     resumed: _Count | None = None
     start_number: _Count = 0

@@ -7,14 +7,17 @@ of each file, and that of the other inputs. Runs of formats before 12 lack these
 from __future__ import annotations
 
 import hashlib
+from os.path import realpath, relpath
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from dmtl._inputs.text import join_first_items
+from dmtl._own_code import follow_imports, locate_code
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._checked_run import hash_data_without_code
+from dmtl.experiment._stored_code import list_import_paths
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.user_code import list_source_files
 from dmtl.formats._run_files import ChosenFiles
@@ -22,29 +25,39 @@ from dmtl.results.checkpoints import check_same_inputs
 
 __all__ = ["check_inputs_and_code", "describe_code"]
 
+_EARLIER_MODELS = "The run goes on from models that the earlier files gave."
+
 
 def describe_code(plan: Plan) -> dict[str, Any]:
     """Return the fields of a 'start' event that ``check_inputs_and_code`` reads. A run without code has none."""
-    hashes = _hash_source_files(plan)
-    return {"code_hashes": hashes, "data_hash": hash_data_without_code(plan)} if hashes else {}
+    hashes, imported_hashes = _hash_source_files(plan), _hash_imported_files(plan)
+    fields = {"code_hashes": imported_hashes | hashes} if hashes or imported_hashes else {}
+    return {**fields, "data_hash": hash_data_without_code(plan)} if hashes else fields
 
 
 def check_inputs_and_code(files: ChosenFiles, plan: Plan, is_forced: bool) -> list[str]:
     """Raise ResultsError if data, graph or code have changed. If ``is_forced``, return a warning for edited code.
 
-    The code is compared with that of the latest start, so each edit needs consent once.
+    The code is compared with that of the latest start, so each edit needs consent once. An edit of an imported file
+    only warns. Such a file is recognised by its name, since the project may have moved.
     """
-    hashes = _hash_source_files(plan)
+    hashes, stored_hashes = _hash_source_files(plan), files.latest_hashes[1]
+    names = {Path(path).name for path in stored_hashes}
+    warnings = [
+        f"the imported code in {path} has changed. {_EARLIER_MODELS}"
+        for path, digest in _hash_imported_files(plan).items()
+        if Path(path).name in names and digest not in stored_hashes.values()
+    ]
     if not hashes:
         check_same_inputs(files.folder, plan, files)
-        return []
+        return warnings
     change = _describe_change(files, plan, hashes)
     if change and not is_forced:
         raise ResultsError(
             f"--resume {files.folder}: {change}. Bring back the files that the run read, or add --force to go on from "
             f"its models with the present ones."
         )
-    return [f"{change}. The run goes on from models that the earlier files gave."] if change else []
+    return [f"{change}. {_EARLIER_MODELS}"] * bool(change) + warnings
 
 
 def _describe_change(files: ChosenFiles, plan: Plan, hashes: dict[str, str]) -> str:
@@ -67,3 +80,10 @@ def _describe_change(files: ChosenFiles, plan: Plan, hashes: dict[str, str]) -> 
 def _hash_source_files(plan: Plan) -> dict[str, str]:
     paths = list_source_files(msgspec.to_builtins(plan.config))
     return {path: hashlib.sha256(Path(path).read_bytes()).hexdigest() for path in paths}
+
+
+def _hash_imported_files(plan: Plan) -> dict[str, str]:
+    locations = {path.rpartition(":")[0] for path in list_import_paths(msgspec.to_builtins(plan.config))}
+    code = follow_imports(file for location in locations for file in locate_code(location))
+    named_files = {realpath(location) for location in locations}
+    return {relpath(file): hashlib.sha256(code[file]).hexdigest() for file in sorted(code.keys() - named_files)}

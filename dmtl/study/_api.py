@@ -26,9 +26,8 @@ from dmtl.runtime.observers import issue_warnings
 from dmtl.study._advice import advise_on_study
 from dmtl.study._computing import check_for_killed_runs, compute_missing_runs, describe_marked_runs
 from dmtl.study._figures import choose_width, make_figure
-from dmtl.study._files import get_first_files, keep_first_files
+from dmtl.study._files import FirstFiles, keep_first_files
 from dmtl.study._folder import finish_folder, keep_former_keys, prepare_folder
-from dmtl.study._imports import find_other_constant
 from dmtl.study._outputs import describe_failures, make_table
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
 from dmtl.study._results import Grid, read_format
@@ -256,23 +255,21 @@ def run_study(
     has_own_objects = any(map(_has_user_object, values))
     if has_own_objects and jobs > 1:
         raise ConfigError("objects of your own classes run only with jobs=1. Or name them as in 'own.py:Screen'.")
-    with keep_first_files(), TemporaryDirectory(prefix="dmtl-") as temporary_folder:
+    first_files = FirstFiles(is_in_process=jobs == 1 and not has_own_objects)
+    with keep_first_files(first_files), TemporaryDirectory(prefix="dmtl-") as temporary_folder:
         folder = Path(out or temporary_folder).expanduser()
         format_version = read_format(folder)
         study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
         log_inferences(dict.fromkeys(study_plan.inferences))
         grid = keep_former_keys(folder, study_plan.grid)
-        if jobs == 1 and not has_own_objects and (clause := find_other_constant(get_first_files().code)):
-            suffix = f"-{uuid4().hex}"
-            grid = grid.rename_runs({key: key + suffix for key in grid.settings})
-            issue_warnings([f"{clause}, so no later start reuses these runs. After an edit, restart the interpreter."])
+        issue_warnings([*first_files.warnings])
         finished_runs = {key: run for key, run in read_finished_runs(folder, grid.settings).items() if run.is_final}
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
         log_inferences(prepare_folder(folder, grid, format_version, bool(missing_runs)))
         log_inferences(describe_marked_runs(folder, grid, missing_runs))
         finished_runs |= backfill_weaknesses(folder, grid, finished_runs, grid.settings, RUNS_FILE)
         if has_own_objects:  # No later start takes these runs for those of a file.
-            get_first_files().code.clear()
+            first_files.code.clear()
         run = partial(run_once, study=folder)
         new_runs = compute_missing_runs(missing_runs, folder / RUNS_FILE, jobs, run, memory=0, may_isolate=False)
         finished_runs |= {run.key: run for run in show_progress(new_runs, len(missing_runs))}

@@ -31,12 +31,13 @@ def compute_missing_runs(
 ) -> Iterator[Done]:
     """Compute runs, append them to a ``file``, and yield them. One that kills its worker is stored as failed.
 
-    With ``may_isolate`` even a single job uses a worker if any run is marked. ``memory`` is that of ``compute_runs``.
+    With ``may_isolate`` even a single job uses a worker if any run is marked, or if this process may hold outdated
+    code. ``memory`` is that of ``compute_runs``.
     """
     folder = file.parent
     marked_keys = _list_marked_keys(folder, pending_runs)
     keys = [*(key for key in pending_runs if key not in marked_keys), *marked_keys]
-    is_isolated = jobs > 1 or (may_isolate and bool(marked_keys))
+    is_isolated = jobs > 1 or (may_isolate and bool(marked_keys or get_first_files().doubtful_files))
     run = partial(get_first_files().run_unchanged, run)
     run = run if is_isolated else partial(_run_with_marker, run, folder)
     try:

@@ -6,35 +6,36 @@ content: data must be unchanged on the disk, and code in the memory of the proce
 
 from __future__ import annotations
 
-import ast
 import glob
 import hashlib
 import re
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import lru_cache
-from importlib.machinery import PathFinder
+from io import BufferedIOBase, BytesIO
 from os import fstat
 from os.path import abspath, expanduser, isdir, isfile, realpath, samestat
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
+from dmtl._own_code import find_other_version, follow_imports, list_doubtful_files, list_near_files, list_set_constants
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._stored_code import list_import_paths
 from dmtl.experiment.user_code import is_import_path, list_source_files
-from dmtl.places import forget_edited_files, is_installed, load_object
-from dmtl.study._imports import find_outdated_file, follow_imports, list_imports
-from dmtl.study._single_run import RESTART_ADVICE, Done, Run
+from dmtl.places import forget_edited_files, load_object
+from dmtl.study._single_run import CHANGED_DATA, RESTART_ADVICE, Done, Run
 
 __all__ = ["IMPORTS_SUFFIX", "FirstFiles", "get_first_files", "hash_files", "keep_first_files"]
 
 IMPORTS_SUFFIX = re.compile(r"\+[0-9a-f]{16}")
-"""The part of a key that stands for code which is imported from other folders. Releases up to 0.20.0 had none."""
-_NO_DATA = re.compile(r"\.(log|out|err|[eo]\d+|pyc?|ipynb|sh|md|tex|pdf|jsonl)$")
-"""The suffixes of logs, code and texts, which dmtl does not read as data."""
+"""The part of a key for code from other folders, and for constants that are set. Releases up to 0.20.0 had none."""
+_BY_PRODUCT = re.compile(r"(\.(log|out|err|[eo]\d+|ipynb|pyc)|[/_.-]log(\.txt)?)$")
+"""The names of logs, notebooks and bytecode, which change by themselves."""
+_NO_DATA = re.compile(r"\.(py|sh|md|tex|pdf|jsonl)$")
+"""The suffixes of code and texts, which dmtl does not read as data."""
 _PLACEHOLDER = re.compile(r"\{(?:task|rank|host)\}")
 _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
 """The pattern that finds FILE.py or package.module in a spec, also where one component is a setting of another."""
@@ -44,25 +45,35 @@ _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
 class FirstFiles:
     """The files from which a study has made its keys."""
 
+    is_in_process: bool = False
+    """Whether the runs use the modules of a program that may have loaded and changed them before."""
+    release: int = 0
+    """The minor number of an earlier release whose keys are wanted, 20 or 21, or else 0."""
     data: dict[str, dict[str, bytes]] = field(default_factory=dict)
     """For each file, folder or pattern that a run reads anew, the digests of its files."""
+    own_data: dict[str, bytes] = field(default_factory=dict)
+    """The digest of each file that a component of the user is given, and may read or write."""
     tables: dict[str, set[Path]] = field(default_factory=dict)
     """For each path of a built-in source of data, the tables that it first read from a folder, if any."""
     code: dict[str, bytes] = field(default_factory=dict)
     """The content of each file of the user's code."""
     code_digests: dict[frozenset[str], tuple[bytes, str]] = field(default_factory=dict)
     """The result of ``_hash_code`` for each set of modules."""
+    doubtful_files: set[str] = field(default_factory=set)
+    """The files of which this process may hold another version."""
+    warnings: dict[str, None] = field(default_factory=dict)
+    """The sentences on code that the runs use otherwise than its files have it."""
 
     def watch(self, path: str) -> dict[str, bytes]:
         """Return the first digests of the files of a path. Raise ConfigError if one that runs read has changed."""
-        digests = _hash_each_file(path)
+        digests = _hash_each_file(path, self.release)
         for file in self._list_changed_data(path, self.data.setdefault(path, digests), digests):
             raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
         return self.data[path]
 
     def watch_code(self) -> None:
         """Demand that the code also stays unchanged on the disk, since each run loads it anew."""
-        self.data |= {file: {file: _hash_content(source)} for file, source in self.code.items()}
+        self.data |= {file: {file: _hash_stream(BytesIO(source))} for file, source in self.code.items()}
 
     def run_unchanged(self, run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
         """Compute a run, or raise ConfigError if it may have read other files than its key names."""
@@ -72,15 +83,14 @@ class FirstFiles:
         if any(self._list_changed_data(path, versions[path], later_versions[path]) for path in self.data):
             result = run(key, raw_config)
             self._check()
-        return result
+        changed_files = [file for file, digest in self.own_data.items() if _hash_file(file) != digest]
+        return result._replace(warnings=[*result.warnings, *(f"{file} {CHANGED_DATA}" for file in changed_files[:1])])
 
     def _check(self) -> dict[str, dict[str, tuple[int, ...]]]:
         """Raise ConfigError if a file has changed, and otherwise return the versions of each path's files."""
-        if self.code and (file := find_outdated_file(self.code)):
-            raise ConfigError(
-                f"{file} has been edited, and Python has loaded another version of it than the study names. Restart "
-                "the interpreter, and start the study again; the runs that are done stay."
-            )
+        code = {file: source for file, source in self.code.items() if file not in self.doubtful_files}
+        if code and (file := find_other_version(code)):
+            raise ConfigError(f"{file} has been edited while the study ran, and Python has loaded it. {RESTART_ADVICE}")
         return {path: {file: _get_version(file) for file in self.watch(path)} for path in self.data}
 
     def _list_changed_data(self, path: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
@@ -90,17 +100,18 @@ class FirstFiles:
             return files
         if (first_tables := self.tables.get(path)) and (tables := _list_tables(path)):
             return [file for file in files if Path(file) in first_tables or Path(file) in tables]
-        return [file for file in files if not (_NO_DATA.search(file) or _is_log(file))]
+        return [file for file in files if not (_NO_DATA.search(file) or _is_by_product(file))]
 
 
 _FIRST_FILES: ContextVar[FirstFiles] = ContextVar("first_files")
 
 
 @contextmanager
-def keep_first_files() -> Iterator[None]:
-    """Let all keys that are computed in a ``with`` block share one ``FirstFiles``, and run edited code anew."""
-    forget_edited_files()
-    token = _FIRST_FILES.set(FirstFiles())
+def keep_first_files(first_files: FirstFiles | None = None) -> Iterator[None]:
+    """Let all keys that are computed in a ``with`` block share one ``FirstFiles``. The outermost runs edits anew."""
+    if not _FIRST_FILES.get(None):
+        forget_edited_files()
+    token = _FIRST_FILES.set(first_files or FirstFiles())
     try:
         yield
     finally:
@@ -143,16 +154,25 @@ def hash_files(settings: Mapping[str, Any]) -> tuple[bytes, str]:
 
 def _hash_code(modules: frozenset[str], first_files: FirstFiles) -> tuple[bytes, str]:
     """Return the digests of the modules with the files beside them, and the suffix for all else that they import."""
-    sources: set[Path] = set()
-    for module in modules:
-        _collect_module(module, sources)
-    digests = b"".join(_hash_file(str(source)) for source in sorted(sources))
+    is_former = bool(first_files.release)
+    sources = sorted({Path(file) for module in modules for file in list_near_files(module, is_former) if isfile(file)})
+    digests = b"".join(_hash_file(str(source)) for source in sources)
     near_files = {spell(source) for source in sources for spell in (abspath, realpath)}
-    code = follow_imports(file for file in near_files if not is_installed(file))
+    code = follow_imports(near_files, is_former) if first_files.release != 20 else {}
     first_files.code = code | first_files.code
+    first_files.doubtful_files.update(doubtful_files := list_doubtful_files(code) if code else [])
+    if first_files.is_in_process and doubtful_files:
+        sentence = "was written after Python may have loaded it, so the runs that use it are not reused. To keep runs"
+        first_files.warnings |= {f"{file} {sentence}, restart the interpreter.": None for file in doubtful_files}
+        return digests, f"-{uuid4().hex}"
+    constants = list_set_constants(code) if first_files.is_in_process and code else []
+    for file, name, value in constants:
+        sentence = "and not as its file has it. The runs use this value, and are kept apart from those of the file."
+        first_files.warnings[f"{name} of {file} is {value!r} in this interpreter, {sentence}"] = None
     far_files = {realpath(file): source for file, source in code.items() if realpath(file) not in near_files}
-    far_code = sorted((Path(file).name, source) for file, source in far_files.items())
-    return digests, f"+{hashlib.sha256(repr(far_code).encode()).hexdigest()[:16]}" if far_code else ""
+    parts: list[Any] = sorted((Path(file).name, source) for file, source in far_files.items())
+    parts += sorted((Path(file).name, name, repr(value)) for file, name, value in constants)
+    return digests, f"+{hashlib.sha256(repr(parts).encode()).hexdigest()[:16]}" if parts else ""
 
 
 def _hash_path(path: str, first_files: FirstFiles, may_grow: bool) -> bytes:
@@ -160,9 +180,9 @@ def _hash_path(path: str, first_files: FirstFiles, may_grow: bool) -> bytes:
 
     With ``may_grow``, runs may add files to the folder, as the user's component does by a download.
     """
-    digests = _hash_each_file(path) if may_grow else first_files.watch(path)
+    digests = _hash_each_file(path, first_files.release) if may_grow else first_files.watch(path)
     if may_grow:
-        first_files.data = {file: {file: digest} for file, digest in digests.items()} | first_files.data
+        first_files.own_data = digests | first_files.own_data
     if expanduser(path) in digests:
         return digests[expanduser(path)]
     contents = b"".join(repr(file).encode() + digest for file, digest in digests.items())
@@ -174,8 +194,11 @@ def _find_matches(path: str) -> list[str]:
     return [path] if isfile(path) else sorted(glob.glob("*".join(map(glob.escape, _PLACEHOLDER.split(path)))))
 
 
-def _hash_each_file(path: str) -> dict[str, bytes]:
-    files = (file for match in _find_matches(path) for file in (_list_folder(match) if isdir(match) else [match]))
+def _hash_each_file(path: str, release: int) -> dict[str, bytes]:
+    files = []
+    for match in _find_matches(path):
+        found_files = _list_folder(match) if isdir(match) else [match]
+        files += [file for file in found_files if release or not _is_by_product(file)] or found_files  # Logs as data.
     return {file: _hash_file(file) for file in files}
 
 
@@ -194,10 +217,10 @@ def _list_tables(path: str, may_read_images: bool = False) -> set[Path]:
     return set()
 
 
-def _is_log(file: str) -> bool:
-    """Return whether this process prints to a file."""
+def _is_by_product(file: str) -> bool:
+    """Return whether a file has the name of a log, a notebook or bytecode, or this process prints to it."""
     with suppress(OSError):
-        return any(samestat(Path(file).stat(), fstat(descriptor)) for descriptor in (1, 2))
+        return bool(_BY_PRODUCT.search(file)) or any(samestat(Path(file).stat(), fstat(number)) for number in (1, 2))
     return False
 
 
@@ -217,10 +240,6 @@ def _hash_file(path: str) -> bytes:
         return b""
 
 
-def _hash_content(content: bytes) -> bytes:
-    return hashlib.sha256(hashlib.sha256(content).digest()).digest()
-
-
 def _get_version(path: str) -> tuple[int, ...]:
     """Return numbers that change whenever a file is written, or none if it does not exist."""
     with suppress(OSError):
@@ -233,7 +252,11 @@ def _get_version(path: str) -> tuple[int, ...]:
 def _read_digest(path: str, version: tuple[int, ...]) -> bytes:
     """Return the digest of a file. ``version`` is only a key of the cache, so that a changed file is read again."""
     with Path(path).open("rb") as file:
-        return hashlib.sha256(hashlib.file_digest(file, "sha256").digest()).digest()
+        return _hash_stream(file)
+
+
+def _hash_stream(stream: BufferedIOBase) -> bytes:
+    return hashlib.sha256(hashlib.file_digest(stream, "sha256").digest()).digest()
 
 
 def _iterate_strings(value: Any) -> Iterator[str]:
@@ -243,34 +266,3 @@ def _iterate_strings(value: Any) -> Iterator[str]:
     elif isinstance(value, Mapping | list | tuple):
         for part in value.values() if isinstance(value, Mapping) else value:
             yield from _iterate_strings(part)
-
-
-def _collect_module(module: str, sources: set[Path]) -> None:
-    """Add the files of FILE.py or package.module, and their local imports, to ``sources`` without running any."""
-    if module.endswith(".py"):
-        _collect_imports(Path(module), Path(module).parent, sources)
-        return
-    package_name = module.partition(".")[0]
-    spec = PathFinder.find_spec(package_name, [*sys.path, str(Path.cwd())]) if package_name.isidentifier() else None
-    if spec and (location := next(iter(spec.submodule_search_locations or ()), spec.origin)):
-        _collect_package(package_name, Path(location).parent, sources)
-
-
-def _collect_package(name: str, root: Path, sources: set[Path]) -> None:
-    """Add the files of a top-level module or package in ``root`` to ``sources``, unless it is dmtl itself."""
-    if name != "dmtl":
-        for file in (root / f"{name}.py", *(root / name).rglob("*.py")):
-            _collect_imports(file, root, sources)
-
-
-def _collect_imports(file: Path, root: Path, sources: set[Path]) -> None:
-    """Add a file and its imports from ``root`` to ``sources``. Imports of installed libraries are not followed."""
-    if file in sources or not isfile(file):
-        return
-    sources.add(file)
-    if root.name in ("site-packages", "dist-packages") or root == Path(ast.__file__).parent:
-        return
-    with suppress(OSError):  # The run reports the error.
-        for level, parts in list_imports(file.read_bytes()):
-            if not level:
-                _collect_package(parts[0], root, sources)

@@ -8,31 +8,33 @@ from __future__ import annotations
 
 import glob
 import hashlib
-from collections.abc import Callable, Collection, Mapping
+import json
+from collections import defaultdict
+from collections.abc import Collection, Mapping
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ResultsError
 from dmtl.formats.table import FORMAT
-from dmtl.results.folder import translate_write_errors
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.results.report._canvas import locate_caption
 from dmtl.study._cells import Reader
-from dmtl.study._files import IMPORTS_SUFFIX
+from dmtl.study._files import IMPORTS_SUFFIX, FirstFiles, get_first_files, keep_first_files
 from dmtl.study._outputs import NOTES_FILE, RESULTS_FILE, write_outputs
 from dmtl.study._planning import hash_cells, plan_study, read_finished_runs
 from dmtl.study._plots.course import load_course
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._suite import STANDARD_ATTACKS
 from dmtl.study.grid import Study
-from dmtl.study.runs import RUNS_FILE, Done, read_stored_runs, store_run
+from dmtl.study.runs import Done, compute_run_key, read_stored_runs
 from dmtl.study.statistics import Table
 
 __all__ = [
     "PAGE_FILE",
-    "adopt_former_runs",
     "choose_folder",
     "copy_run",
+    "find_former_keys",
     "find_runs_beside",
     "finish_folder",
     "keep_former_keys",
@@ -44,6 +46,7 @@ _UNCHECKED_NOTE = (
     "Runs of an earlier release stay, although it did not check the files that your code imports from other folders. "
     "If you have edited these since, repeat the study with another --out."
 )
+_FORMER_KEYS_FILE = "former_keys.json"
 _MAX_TAKEOVERS = 5
 _FIGURES = ("figure", "convergence", "gap", "relations", "features", "trust")
 
@@ -138,41 +141,47 @@ def finish_folder(
     return table, [*warnings, *run_warnings]
 
 
-def keep_former_keys(folder: Path, grid: Grid) -> Grid:
-    """Return the grid with the keys under which releases up to 0.20.0 have stored its runs in a folder.
+def keep_former_keys(folder: Path, grid: Grid, is_dry: bool = False) -> Grid:
+    """Return the grid with the keys under which earlier releases have stored its runs in a folder."""
+    former_keys, notes = find_former_keys(folder, grid.settings, is_dry)
+    return grid.rename_runs(former_keys)._replace(first_checked={}, notes=[*grid.notes, *notes])
 
-    These keys leave out the code that is imported from other folders. Such a run stays until that code is next edited.
+
+def find_former_keys(folder: Path, runs: Mapping[str, Any], is_dry: bool = False) -> tuple[dict[str, str], list[str]]:
+    """Return the stored key of those ``runs`` that earlier releases have named otherwise, and a note if one is due.
+
+    A stored run is compared with the present files once, and then stays until they change. The folder's record has the
+    key that each stands for, and for the others the key that 0.21.0 gave them. That is empty for runs of 0.20.0.
     """
-    former_keys = {key: IMPORTS_SUFFIX.sub("", key) for key in grid.settings if IMPORTS_SUFFIX.search(key)}
-    former = _read_grid_if_possible(folder)
-    first_checked = dict((former and former.first_checked) or {})
-    whole_keys = former.settings if former and former.first_checked is not None else {}
-    stored_runs = read_stored_runs(folder) if former_keys else {}
-    kept_keys = {}
-    for key, former_key in former_keys.items():
-        is_stored = former_key in stored_runs and stored_runs[former_key].is_final and key not in stored_runs
-        if is_stored and first_checked.setdefault(former_key, former_key if former_key in whole_keys else key) == key:
-            kept_keys[key] = former_key
-    notes = [*grid.notes, *[_UNCHECKED_NOTE] * bool(kept_keys)]
-    return grid.rename_runs(kept_keys)._replace(first_checked=first_checked, notes=notes)
+    stored_keys = {key for key, run in read_stored_runs(folder).items() if run.is_final}
+    try:
+        kept, waiting = map(dict, json.loads(content := (folder / _FORMER_KEYS_FILE).read_bytes()))
+    except (OSError, ValueError, TypeError):
+        former = _read_grid_if_possible(folder)
+        whole_keys = {IMPORTS_SUFFIX.sub("", key) for key in stored_keys if IMPORTS_SUFFIX.search(key)}
+        whole_keys.update(former.settings if former and former.first_checked is not None else ())
+        waiting = {key: key if key in whole_keys or IMPORTS_SUFFIX.search(key) else "" for key in stored_keys}
+        kept, waiting, content = {}, waiting | dict((former and former.first_checked) or {}), b"[{}, {}]"
+    waiting = {key: whole_key for key, whole_key in waiting.items() if key not in runs}
+    needs_record = bool(waiting) or content != b"[{}, {}]"
+    candidates = defaultdict(list)
+    for key in waiting:
+        candidates[IMPORTS_SUFFIX.sub("", key)].append(key)
+    releases = {number: FirstFiles(get_first_files().is_in_process, number) for number in (20, 21)}
 
+    def compute_former_key(key: str, release: int) -> str:
+        with keep_first_files(releases[release]):
+            return compute_run_key(runs[key]).partition("-")[0] + "".join(key.partition("-")[1:])
 
-def adopt_former_runs(
-    folder: Path, stored_runs: Mapping[str, Done], keys: Collection[str], notify: Callable[[str], None]
-) -> dict[str, Done]:
-    """Store a board's runs that lack an ``IMPORTS_SUFFIX`` under those keys that have its folder's first one."""
-    first_suffix = next((match[0] for key in stored_runs if (match := IMPORTS_SUFFIX.search(key))), "")
-    former_keys = {key: IMPORTS_SUFFIX.sub("", key) for key in keys if first_suffix in key and key not in stored_runs}
-    adopted_runs = {
-        key: stored_runs[former_key]._replace(key=key)
-        for key, former_key in former_keys.items()
-        if former_key in stored_runs
-    }
-    for run in adopted_runs.values():
-        store_run(run, folder / RUNS_FILE)
-    if adopted_runs:
-        notify(_UNCHECKED_NOTE)
-    return adopted_runs
+    for key in runs.keys() - stored_keys - kept.keys() if waiting else ():
+        for stored_key in candidates.pop(IMPORTS_SUFFIX.sub("", compute_former_key(key, 20)), ()):
+            if not (whole_key := waiting.pop(stored_key)) or whole_key == compute_former_key(key, 21):
+                kept[key] = stored_key
+    if needs_record and not is_dry and (record := json.dumps([kept, waiting], sort_keys=True).encode()) != content:
+        with translate_write_errors(folder), open_atomically(folder / _FORMER_KEYS_FILE) as file:
+            file.write(record)
+    kept = {key: stored_key for key, stored_key in kept.items() if key in runs and stored_key in stored_keys}
+    return kept, [_UNCHECKED_NOTE] * any("+" in key and "+" not in stored_key for key, stored_key in kept.items())
 
 
 def _delete_outputs(folder: Path) -> None:

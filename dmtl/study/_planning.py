@@ -19,6 +19,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.stages.network import get_file_warnings
+from dmtl.experiment.user_code import is_import_path
 from dmtl.formats.table import FIRST_FORMAT_WITH_ALONE_IN_ALL_STUDIES, FIRST_FORMAT_WITH_MATCHED_CELLS, FORMAT
 from dmtl.network.generators.common import DisconnectedDrawError
 from dmtl.results.earlier.corrections import list_corrections
@@ -120,6 +121,9 @@ def plan_study(
     linear_references: dict[str, Mapping[str, Any]] = {}
     has_reference = _is_reference_needed(study)
     cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
+    for raw_config in {repr(config.get("data")): config for _, config in cells}.values():
+        if is_import_path(parse_config(raw_config).data["name"]):  # It may first download or unpack its files.
+            try_plan(raw_config, [])
     cells = list(_merge_identical_attacks(cells)) if study.has_suite else cells
     methods = [parse_config(raw_config).algorithm for labels, raw_config in cells if not labels["seed"]]
     method_label = format_setting(methods[0]) if methods.count(methods[0]) == len(methods) else methods[0]["name"]

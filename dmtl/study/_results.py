@@ -118,7 +118,7 @@ class Grid(NamedTuple):
     has_baseline: bool = True
     """Whether the figure may show ratios to learning alone."""
     first_checked: Mapping[str, str] | None = None
-    """For stored keys without ``IMPORTS_SUFFIX``, the whole key that each stands for. Up to 0.20.0 it is None."""
+    """The keys of 0.21.0 for which those of earlier releases stood. It is None up to 0.20.0, and empty today."""
 
     def name_run(self, key: str) -> str:
         """Return the values and the seed of a run, as in "(screen=median, seed=0)"."""

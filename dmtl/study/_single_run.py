@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from dmtl.results._defence import MessageUse
 
 __all__ = [
+    "CHANGED_DATA",
     "RESTART_ADVICE",
     "Done",
     "Run",
@@ -39,6 +40,7 @@ __all__ = [
 ]
 
 RESTART_ADVICE = "Start the study again; the runs that are done stay."
+CHANGED_DATA = "has changed while the study ran, and your code may have read it. The next start repeats the run."
 
 
 class Done(NamedTuple):
@@ -91,7 +93,8 @@ class Done(NamedTuple):
 
         A refusal differs from an error in having no ``weakness``.
         """
-        return not self.has_failed or self.weakness is None
+        has_changed_data = any(CHANGED_DATA in warning for warning in self.warnings)
+        return (not self.has_failed or self.weakness is None) and not has_changed_data
 
 
 Run = Callable[[str, Mapping[str, Any]], Done]

@@ -19,8 +19,6 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-import msgspec
-
 from dmtl._inputs.files import open_regular
 from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.formats._reading import skip_if_absent
@@ -65,15 +63,14 @@ def compute_run_key(raw_config: Mapping[str, Any]) -> str:
     """Return a digest of everything that can change a run's result: its settings and the files that they name."""
     from dmtl.core._component import has_declared_value
     from dmtl.experiment._planner.evaluations import shorten_interval
-    from dmtl.experiment.config import get_true_format, is_stated, parse_config, select_result_settings
+    from dmtl.experiment.config import get_true_format, hash_settings, is_stated, parse_config, select_result_settings
     from dmtl.experiment.specs import GivenClass
     from dmtl.legacy._defence_rules import choose_defence_rules
     from dmtl.study._files import hash_files
 
     config = parse_config(raw_config)
     settings = select_result_settings(config)
-    # This is hash_config(config), which would spend a third of a key's time on selecting the settings again.
-    text = hashlib.sha256(msgspec.json.encode(settings, order="deterministic")).hexdigest()
+    text = hash_settings(settings)
     if (
         is_stated(config, "held_out")
         and not config.held_out

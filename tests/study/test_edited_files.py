@@ -4,13 +4,14 @@ import importlib
 import json
 import os
 import sys
+import warnings
 
 import pytest
 
 import dmtl
+from dmtl._own_code import follow_imports
 from dmtl.cli.leaderboard import run_board
 from dmtl.study._files import IMPORTS_SUFFIX, hash_files, keep_first_files
-from dmtl.study._imports import follow_imports
 from dmtl.study.runs import read_stored_runs
 from tests.support import commands
 from tests.support.studies import CALLS_PER_RUN, STUDY, Project
@@ -22,6 +23,8 @@ RULES = "src/project/rules.py"
 
 def restart_interpreter():
     dmtl.places._load_file.cache_clear()
+    dmtl._own_code._VERSIONS.clear()
+    dmtl._own_code.RUN_SOURCES.clear()
     for name in ("mine.py", "mine", "project", "project.rules"):
         sys.modules.pop(name, None)
 
@@ -40,6 +43,13 @@ def run_study(out=None, **options):
         {"screen": ["mine.py:screen"]}, seeds=2, out=out, algorithm="diffusion", **OPTIONS, **options
     )
     return study.summary()["mean"].tolist()
+
+
+def run_study_with_warnings():
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        means = run_study("kept")
+    return means, [str(warning.message) for warning in caught if "interpreter" in str(warning.message)]
 
 
 def start(out="kept"):
@@ -61,20 +71,62 @@ def test_an_interpreter_runs_the_edited_file(project, load):
     assert means == run_study()
 
 
-@pytest.mark.parametrize("loader", ["simulate", "study", "import", "import without bytecode"])
-def test_an_edited_module_stops_the_study_until_it_is_loaded_again(project, loader, monkeypatch):
-    monkeypatch.setattr(sys, "dont_write_bytecode", loader != "import")
+@pytest.mark.parametrize("loader", ["simulate", "study", "import"])
+def test_an_edited_module_warns_once_and_its_runs_are_not_reused_until_it_is_loaded_again(project, loader):
     {"simulate": simulate, "study": run_study}.get(loader, lambda: importlib.import_module("project.rules"))()
     project.edit(RULES, 1)
-    if loader == "import without bytecode":  # Only functions can then be compared.
-        (project.folder / RULES).write_text("def centre(rows): return rows[0]")
-    with pytest.raises(dmtl.ConfigError, match=r"rules\.py has been edited.*Restart the interpreter"):
-        run_study("kept")
-    assert not read_stored_runs(project.folder / "kept")
+    old_means, warnings = run_study_with_warnings()
+    assert len(warnings) == 1
+    assert "rules.py was written after Python may have loaded it" in warnings[0]
     importlib.reload(sys.modules["project.rules"])
-    means = run_study("kept")
+    means, warnings = run_study_with_warnings()
+    lines = (project.folder / "kept/runs.jsonl").read_text()
+    assert (means != old_means, warnings) == (True, [])
+    restart_interpreter()
+    assert means == run_study() == run_study("kept")
+    assert (project.folder / "kept/runs.jsonl").read_text() == lines
+
+
+def test_a_file_takes_the_names_of_a_reloaded_module_anew(project):
+    (project.folder / "mine.py").write_text("from project.rules import SHIFT\ndef screen(rows): return rows[0] + SHIFT")
+    simulate()
+    project.edit(RULES, 1)
+    importlib.reload(sys.modules["project.rules"])
+    means = run_study()
     restart_interpreter()
     assert means == run_study()
+
+
+def test_a_reload_leaves_the_doubt_if_another_module_may_keep_the_old_function(project):
+    (project.folder / "src/project/__init__.py").write_text("from project.rules import centre")
+    (project.folder / "mine.py").write_text("import project\ndef screen(rows): return 0.5 * project.centre(rows)")
+    importlib.reload(importlib.import_module("project.rules"))
+    assert not run_study_with_warnings()[1]
+    (project.folder / RULES).write_text("def centre(rows): return rows[0]")
+    importlib.reload(sys.modules["project.rules"])
+    old_means, warnings = run_study_with_warnings()
+    restart_interpreter()
+    assert (len(warnings), old_means != run_study("kept")) == (1, True)
+
+
+def test_the_command_computes_in_a_worker_if_its_process_holds_an_edited_module(project):
+    simulate()
+    project.edit(RULES, 1)
+    assert start().code == 0
+    restart_interpreter()
+    assert "6 of them done" in start().stderr
+    start("new")
+    assert project.read_results("kept") == project.read_results("new")
+
+
+def test_a_study_stops_if_it_loads_a_module_that_was_edited_midway(project):
+    (project.folder / "mine.py").write_text(
+        "import shutil\ndef screen(rows):\n"
+        f"    shutil.copy('{RULES}.1', '{RULES}')\n    from project import rules\n    return rules.centre(rows)"
+    )
+    with pytest.raises(dmtl.ConfigError, match=r"rules\.py has been edited while the study ran"):
+        run_study("kept")
+    assert not any(IMPORTS_SUFFIX.search(key) for key in read_stored_runs(project.folder / "kept"))
 
 
 def test_a_module_that_the_user_has_imported_keeps_its_state(project):
@@ -96,14 +148,29 @@ def test_a_module_that_the_user_has_imported_keeps_its_state(project):
         "K = {}\nclass Rule:\n    def __init__(self): self.K = K\ndef centre(rows): return Rule().K * rows[0]",
     ],
 )
-def test_runs_with_an_edited_constant_that_no_bytecode_shows_are_never_reused(project, source):
+def test_runs_with_an_edited_constant_are_never_reused(project, source):
     (project.folder / RULES).write_text(source.format(1.0))
     importlib.import_module("project.rules")
     (project.folder / RULES).write_text(source.format(0.5))
-    with pytest.warns(UserWarning, match=r"is 1\.0 in this interpreter, and 0\.5 in .*restart the interpreter"):
+    with pytest.warns(UserWarning, match=r"rules\.py was written after .*restart the interpreter"):
         old_means = run_study("kept")
     restart_interpreter()
     assert old_means != run_study("kept") == run_study()
+
+
+@pytest.mark.parametrize("name", ["K", "Rule.k"])
+def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(project, name):
+    (project.folder / RULES).write_text(f"K = 1.0\nclass Rule:\n    k: float = 1.0\ncentre = lambda x: {name} * x[0]")
+    rules = importlib.import_module("project.rules")
+    means, line_counts = [], []
+    for value in (1.0, 0.5, 0.25, 0.5, 1.0):
+        exec(f"rules.{name} = {value}", {"rules": rules})
+        mean, sentences = run_study_with_warnings()
+        assert [f"is {value} in this interpreter" in sentence for sentence in sentences] == [True] * (value != 1)
+        means.append(mean[0])
+        line_counts.append(len(read_stored_runs(project.folder / "kept")))
+    assert (len({*means}), means[3:]) == (3, means[1::-1])
+    assert line_counts == [4, 6, 8, 8, 8]
 
 
 @pytest.mark.parametrize(
@@ -132,8 +199,7 @@ def test_a_counter_in_a_class_is_no_edit(project, owner):
 
 def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(project, capsys):
     options = {"data": "synthetic:rows=9", "ranks": 3, "topology": "complete", "rounds": 2, "screen": "mine.py:screen"}
-    runs, later_runs = ([(("mine", "", ""), options | {"seed": seed})] for seed in (0, 1))
-    later_errors = run_board(later_runs, project.folder / "board", 1)
+    runs = [(("mine", "", ""), options)]
     errors = run_board(runs, project.folder / "board", 1)
     runs_file = project.folder / "board/runs.jsonl"
     runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
@@ -145,7 +211,6 @@ def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(projec
     project.edit(RULES, 1)
     restart_interpreter()
     assert run_board(runs, project.folder / "board", 1) != errors
-    assert run_board(later_runs, project.folder / "board", 1) != later_errors
 
 
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
