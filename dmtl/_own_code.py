@@ -40,7 +40,11 @@ class _ImportWatch:
         with suppress(Exception):  # The import reports its own errors.
             is_loading = target is not None or name not in sys.modules
             may_be_own = is_loading and not (_is_standard(name) or all(map(_is_in_site, path or [""])))
-            if may_be_own and (spec := PathFinder.find_spec(name, path)) and not _is_in_site(file := str(spec.origin)):
+            if (
+                may_be_own
+                and (spec := PathFinder.find_spec(name, path))
+                and not _is_installed(file := spec.origin or "")
+            ):
                 version = hash(Path(file).read_bytes())
                 (_list_versions(spec) if target else _VERSIONS.setdefault(file, [])).append(version)
 
@@ -240,7 +244,7 @@ def _is_in_site(path: str) -> bool:
     return "/site-packages/" in path or "/dist-packages/" in path
 
 
-def _is_installed(file: str, is_former: bool) -> bool:
+def _is_installed(file: str, is_former: bool = False) -> bool:
     """Return whether a file belongs to a library, also to one that 'pip install --target' has put on the path."""
     folders = () if is_former else map(os.path.abspath, sys.path)
     return _is_in_site(file) or any(

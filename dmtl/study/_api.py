@@ -262,7 +262,7 @@ def run_study(
         study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
         log_inferences(dict.fromkeys(study_plan.inferences))
         grid = keep_former_keys(folder, study_plan.grid)
-        issue_warnings([*first_files.warnings])
+        issue_warnings(first_files.describe_code())
         finished_runs = {key: run for key, run in read_finished_runs(folder, grid.settings).items() if run.is_final}
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
         log_inferences(prepare_folder(folder, grid, format_version, bool(missing_runs)))

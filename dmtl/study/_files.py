@@ -1,7 +1,8 @@
 """Digests of all files that a run reads, so that a study notices when one of them changes.
 
 A study keeps the first content of each file from which it has made a key. A run is stored only if it has read that
-content: data must be unchanged on the disk, and code in the memory of the process that has computed the run.
+content: data must be unchanged on the disk, and code in the memory of the process that has computed the run. Where
+that is uncertain, the study warns, and no later start takes the run.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+from dmtl._inputs.text import join_first_items
 from dmtl._own_code import find_other_version, follow_imports, list_doubtful_files, list_near_files, list_set_constants
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._stored_code import list_import_paths
@@ -32,7 +34,7 @@ __all__ = ["IMPORTS_SUFFIX", "FirstFiles", "get_first_files", "hash_files", "kee
 
 IMPORTS_SUFFIX = re.compile(r"\+[0-9a-f]{16}")
 """The part of a key for code from other folders, and for constants that are set. Releases up to 0.20.0 had none."""
-_BY_PRODUCT = re.compile(r"(\.(log|out|err|[eo]\d+|ipynb|pyc)|[/_.-]log(\.txt)?)$")
+_BY_PRODUCT = re.compile(r"(\.(log|out|err|[eo]\d+|ipynb|pyc)|/log(\.txt)?)$")
 """The names of logs, notebooks and bytecode, which change by themselves."""
 _NO_DATA = re.compile(r"\.(py|sh|md|tex|pdf|jsonl)$")
 """The suffixes of code and texts, which dmtl does not read as data."""
@@ -61,12 +63,32 @@ class FirstFiles:
     """The result of ``_hash_code`` for each set of modules."""
     doubtful_files: set[str] = field(default_factory=set)
     """The files of which this process may hold another version."""
-    warnings: dict[str, None] = field(default_factory=dict)
-    """The sentences on code that the runs use otherwise than its files have it."""
+    constants: set[str] = field(default_factory=set)
+    """A clause on each constant that the program has set."""
+
+    def describe_code(self) -> list[str]:
+        """Return the warnings on code that the runs may use otherwise than its files have it."""
+        files, constants = (join_first_items(sorted(items), 4) for items in (self.doubtful_files, self.constants))
+        return [
+            f"Python may hold an earlier version of {files}, so the runs of that code are computed anew at each start. "
+            "To keep them, restart the interpreter."
+        ] * bool(files and self.is_in_process) + [
+            f"this program has set {constants}. The runs of that code are kept apart from those with other values."
+        ] * bool(constants)
+
+    def hash_each_file(self, path: str) -> dict[str, bytes]:
+        """Return the digests of the files of a path. By-products count only if they are all that may be data."""
+        files = []
+        for match in _find_matches(path):
+            found_files = _list_folder(match) if isdir(match) else [match]
+            tables = self.tables.get(path, ())
+            main_files = [file for file in found_files if not _is_by_product(file) or Path(file) in tables]
+            files += found_files if self.release or all(map(_NO_DATA.search, main_files)) else main_files
+        return {file: _hash_file(file) for file in files}
 
     def watch(self, path: str) -> dict[str, bytes]:
         """Return the first digests of the files of a path. Raise ConfigError if one that runs read has changed."""
-        digests = _hash_each_file(path, self.release)
+        digests = self.hash_each_file(path)
         for file in self._list_changed_data(path, self.data.setdefault(path, digests), digests):
             raise ConfigError(f"{file} has changed while the study ran, and its runs may read it. {RESTART_ADVICE}")
         return self.data[path]
@@ -88,7 +110,8 @@ class FirstFiles:
 
     def _check(self) -> dict[str, dict[str, tuple[int, ...]]]:
         """Raise ConfigError if a file has changed, and otherwise return the versions of each path's files."""
-        code = {file: source for file, source in self.code.items() if file not in self.doubtful_files}
+        doubtful_files = self.doubtful_files if self.is_in_process else ()
+        code = {file: source for file, source in self.code.items() if file not in doubtful_files}
         if code and (file := find_other_version(code)):
             raise ConfigError(f"{file} has been edited while the study ran, and Python has loaded it. {RESTART_ADVICE}")
         return {path: {file: _get_version(file) for file in self.watch(path)} for path in self.data}
@@ -126,7 +149,7 @@ def get_first_files() -> FirstFiles:
 def hash_files(settings: Mapping[str, Any]) -> tuple[bytes, str]:
     """Return the digests of the data, graphs, earlier models and code that the ``settings`` of a run name.
 
-    The second result is the ``IMPORTS_SUFFIX`` of the run, or empty if its code imports nothing from other folders.
+    The second result is the ``IMPORTS_SUFFIX`` of the run, if it has one, or a random text if its code is in doubt.
     """
     first_files = get_first_files()
     digests = []
@@ -136,9 +159,9 @@ def hash_files(settings: Mapping[str, Any]) -> tuple[bytes, str]:
         paths = [value for name, value in spec.items() if name in ("", "path") or is_import_path(spec["name"])]
         is_own = is_import_path(spec["name"])
         for path in (path for path in paths if path and isinstance(path, str)):
-            digests.append(_hash_path(path, first_files, is_own))
             if key == "data" and not is_own and path not in first_files.tables:
                 first_files.tables[path] = _list_tables(path, may_read_images=spec["name"] != "file")
+            digests.append(_hash_path(path, first_files, is_own))
     if settings.get("start_from"):
         digests.append(_hash_path(settings["start_from"], first_files, may_grow=False))
     names = (name for text in _iterate_strings(settings) for name in _IMPORT_PATH.findall(text))
@@ -160,15 +183,11 @@ def _hash_code(modules: frozenset[str], first_files: FirstFiles) -> tuple[bytes,
     near_files = {spell(source) for source in sources for spell in (abspath, realpath)}
     code = follow_imports(near_files, is_former) if first_files.release != 20 else {}
     first_files.code = code | first_files.code
-    first_files.doubtful_files.update(doubtful_files := list_doubtful_files(code) if code else [])
+    first_files.doubtful_files.update(doubtful_files := list_doubtful_files(code) if code and not is_former else [])
     if first_files.is_in_process and doubtful_files:
-        sentence = "was written after Python may have loaded it, so the runs that use it are not reused. To keep runs"
-        first_files.warnings |= {f"{file} {sentence}, restart the interpreter.": None for file in doubtful_files}
         return digests, f"-{uuid4().hex}"
     constants = list_set_constants(code) if first_files.is_in_process and code else []
-    for file, name, value in constants:
-        sentence = "and not as its file has it. The runs use this value, and are kept apart from those of the file."
-        first_files.warnings[f"{name} of {file} is {value!r} in this interpreter, {sentence}"] = None
+    first_files.constants.update(f"{name} = {value!r} in {file}" for file, name, value in constants)
     far_files = {realpath(file): source for file, source in code.items() if realpath(file) not in near_files}
     parts: list[Any] = sorted((Path(file).name, source) for file, source in far_files.items())
     parts += sorted((Path(file).name, name, repr(value)) for file, name, value in constants)
@@ -180,7 +199,7 @@ def _hash_path(path: str, first_files: FirstFiles, may_grow: bool) -> bytes:
 
     With ``may_grow``, runs may add files to the folder, as the user's component does by a download.
     """
-    digests = _hash_each_file(path, first_files.release) if may_grow else first_files.watch(path)
+    digests = first_files.hash_each_file(path) if may_grow else first_files.watch(path)
     if may_grow:
         first_files.own_data = digests | first_files.own_data
     if expanduser(path) in digests:
@@ -192,14 +211,6 @@ def _hash_path(path: str, first_files: FirstFiles, may_grow: bool) -> bytes:
 def _find_matches(path: str) -> list[str]:
     path = expanduser(path)
     return [path] if isfile(path) else sorted(glob.glob("*".join(map(glob.escape, _PLACEHOLDER.split(path)))))
-
-
-def _hash_each_file(path: str, release: int) -> dict[str, bytes]:
-    files = []
-    for match in _find_matches(path):
-        found_files = _list_folder(match) if isdir(match) else [match]
-        files += [file for file in found_files if release or not _is_by_product(file)] or found_files  # Logs as data.
-    return {file: _hash_file(file) for file in files}
 
 
 def _list_tables(path: str, may_read_images: bool = False) -> set[Path]:

@@ -43,8 +43,8 @@ __all__ = [
 
 PAGE_FILE = "study.html"
 _UNCHECKED_NOTE = (
-    "Runs of an earlier release stay, although it did not check the files that your code imports from other folders. "
-    "If you have edited these since, repeat the study with another --out."
+    "Runs of an earlier release stay, although it did not check the files that your code imports from other folders, "
+    "or constants that your program sets. If you have changed these since, repeat the study with another --out."
 )
 _FORMER_KEYS_FILE = "former_keys.json"
 _MAX_TAKEOVERS = 5
@@ -157,13 +157,12 @@ def find_former_keys(folder: Path, runs: Mapping[str, Any], is_dry: bool = False
     try:
         kept, waiting = map(dict, json.loads(content := (folder / _FORMER_KEYS_FILE).read_bytes()))
     except (OSError, ValueError, TypeError):
-        former = _read_grid_if_possible(folder)
-        whole_keys = {IMPORTS_SUFFIX.sub("", key) for key in stored_keys if IMPORTS_SUFFIX.search(key)}
-        whole_keys.update(former.settings if former and former.first_checked is not None else ())
-        waiting = {key: key if key in whole_keys or IMPORTS_SUFFIX.search(key) else "" for key in stored_keys}
-        kept, waiting, content = {}, waiting | dict((former and former.first_checked) or {}), b"[{}, {}]"
+        first_checked = getattr(_read_grid_if_possible(folder), "first_checked", None)
+        checked = {IMPORTS_SUFFIX.sub("", key) for key in stored_keys if "+" in key or first_checked is not None}
+        waiting = {key: key if IMPORTS_SUFFIX.sub("", key) in checked else "" for key in stored_keys}
+        kept, waiting, content = {}, waiting | (first_checked or {}), b""
     waiting = {key: whole_key for key, whole_key in waiting.items() if key not in runs}
-    needs_record = bool(waiting) or content != b"[{}, {}]"
+    needs_record = bool(waiting or content) and not is_dry
     candidates = defaultdict(list)
     for key in waiting:
         candidates[IMPORTS_SUFFIX.sub("", key)].append(key)
@@ -171,13 +170,13 @@ def find_former_keys(folder: Path, runs: Mapping[str, Any], is_dry: bool = False
 
     def compute_former_key(key: str, release: int) -> str:
         with keep_first_files(releases[release]):
-            return compute_run_key(runs[key]).partition("-")[0] + "".join(key.partition("-")[1:])
+            return compute_run_key(runs[key]) + "".join(key.partition("-")[1:])
 
     for key in runs.keys() - stored_keys - kept.keys() if waiting else ():
-        for stored_key in candidates.pop(IMPORTS_SUFFIX.sub("", compute_former_key(key, 20)), ()):
+        for stored_key in candidates.pop(compute_former_key(key, 20), ()):
             if not (whole_key := waiting.pop(stored_key)) or whole_key == compute_former_key(key, 21):
                 kept[key] = stored_key
-    if needs_record and not is_dry and (record := json.dumps([kept, waiting], sort_keys=True).encode()) != content:
+    if needs_record and (record := json.dumps([kept, waiting], sort_keys=True).encode()) != content:
         with translate_write_errors(folder), open_atomically(folder / _FORMER_KEYS_FILE) as file:
             file.write(record)
     kept = {key: stored_key for key, stored_key in kept.items() if key in runs and stored_key in stored_keys}

@@ -1,5 +1,6 @@
 """Resuming tells an edit of the user's code from a change of the data."""
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -47,3 +48,22 @@ def test_force_does_not_accept_other_data():
     Path("rows.csv").write_text(ROWS + "t0,0.5,0.5\n")
     code, text = resume(6, "--force")
     assert (code, "data or graph are not those of that run" in text) == (5, True)
+
+
+@pytest.mark.parametrize("loss", ["own.py:Loss", "resumed.loss:Loss"])
+def test_an_edit_of_an_imported_file_is_named_once_and_needs_no_force(loss, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    Path("resumed").mkdir()
+    Path("resumed/helper.py").write_text("")
+    for file in ("own.py", "resumed/loss.py"):
+        Path(file).write_text(f"import resumed.helper\n{CODE}")
+    try:
+        assert dmtl(*(word.replace("own.py:Loss", loss) for word in RUN), "--rounds", "3", "--out", "run").code == 0
+        for rounds, is_edited in ((4, False), (5, True), (6, False)):
+            if is_edited:
+                Path("resumed/helper.py").write_text("# A comment.")
+            code, text = resume(rounds)
+            assert (code, "has changed" in text, "resumed/helper.py" in text) == (0, is_edited, is_edited), text
+    finally:
+        for name in ("resumed", "resumed.helper", "resumed.loss"):
+            sys.modules.pop(name, None)

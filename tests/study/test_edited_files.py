@@ -49,7 +49,7 @@ def run_study_with_warnings():
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         means = run_study("kept")
-    return means, [str(warning.message) for warning in caught if "interpreter" in str(warning.message)]
+    return means, [str(warning.message) for warning in caught if "of that code" in str(warning.message)]
 
 
 def start(out="kept"):
@@ -77,7 +77,7 @@ def test_an_edited_module_warns_once_and_its_runs_are_not_reused_until_it_is_loa
     project.edit(RULES, 1)
     old_means, warnings = run_study_with_warnings()
     assert len(warnings) == 1
-    assert "rules.py was written after Python may have loaded it" in warnings[0]
+    assert f"Python may hold an earlier version of {project.folder / RULES}," in warnings[0]
     importlib.reload(sys.modules["project.rules"])
     means, warnings = run_study_with_warnings()
     lines = (project.folder / "kept/runs.jsonl").read_text()
@@ -152,7 +152,7 @@ def test_runs_with_an_edited_constant_are_never_reused(project, source):
     (project.folder / RULES).write_text(source.format(1.0))
     importlib.import_module("project.rules")
     (project.folder / RULES).write_text(source.format(0.5))
-    with pytest.warns(UserWarning, match=r"rules\.py was written after .*restart the interpreter"):
+    with pytest.warns(UserWarning, match=r"earlier version of .*rules\.py.*restart the interpreter"):
         old_means = run_study("kept")
     restart_interpreter()
     assert old_means != run_study("kept") == run_study()
@@ -166,7 +166,7 @@ def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(projec
     for value in (1.0, 0.5, 0.25, 0.5, 1.0):
         exec(f"rules.{name} = {value}", {"rules": rules})
         mean, sentences = run_study_with_warnings()
-        assert [f"is {value} in this interpreter" in sentence for sentence in sentences] == [True] * (value != 1)
+        assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * (value != 1)
         means.append(mean[0])
         line_counts.append(len(read_stored_runs(project.folder / "kept")))
     assert (len({*means}), means[3:]) == (3, means[1::-1])

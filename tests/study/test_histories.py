@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from tempfile import mkdtemp
 
@@ -23,6 +24,18 @@ ACCIDENTS = {
 CALLS = st.integers(1, CALLS_PER_RUN + 2)
 JOBS = st.sampled_from([1, 1, 2])
 FILES = st.sampled_from(Project.FILES)
+SCRIPT = """
+import sys
+sys.modules["matplotlib"] = None
+sys.path.insert(0, "src")
+from project import rules
+import dmtl
+rules.SHIFT = float(rules.SHIFT)
+options = {"data": "sites", "target": "y", "task": "site", "topology": "complete", "rounds": 2}
+options |= {"algorithm": "diffusion", "seeds": int(sys.argv[1]), "out": "kept"}
+dmtl.run_study({"screen": ["mine.py:screen", "median"]}, **options)
+"""
+"""The same study from a script that sets a constant to the value that it has."""
 NEW_RESULTS = {}
 """The results of a new folder, by the number of seeds and the contents of the files."""
 
@@ -32,9 +45,13 @@ class History(RuleBasedStateMachine):
         super().__init__()
         self.project = Project(Path(mkdtemp()))
         self.seeds = 2
+        self.finished_state = None
+        (self.project.folder / "sites").mkdir()
+        (self.project.folder / "sites/rows.csv").symlink_to("../rows.csv")
 
     def run(self, *arguments, out="kept"):
-        command = [*COMMAND, *STUDY, "--seeds", str(self.seeds), "--out", out, *map(str, arguments)]
+        study = [word.replace("rows.csv", "sites") for word in STUDY]
+        command = [*COMMAND, *study, "--seeds", str(self.seeds), "--out", out, *map(str, arguments)]
         # The pipes close only when all workers have ended too.
         done = subprocess.run(command, cwd=self.project.folder, capture_output=True, text=True, timeout=TIMEOUT)
         (self.project.folder / "accident").unlink(missing_ok=True)
@@ -43,15 +60,23 @@ class History(RuleBasedStateMachine):
     def get_other_version(self, name):
         return int((self.project.folder / name).read_text() == (self.project.folder / f"{name}.0").read_text())
 
+    def get_state(self):
+        return (self.seeds, *map(self.get_other_version, Project.FILES))
+
+    def read_runs(self):
+        return {file.name: file.read_text() for file in self.project.folder.glob("kept/runs*.jsonl")}
+
     def plan_accident(self, calls, statement):
         self.seeds += (self.project.folder / "kept/table.csv").exists()  # A finished study would not call the screen.
         self.project.plan_accident(calls, statement)
 
     @rule(jobs=JOBS)
     def start(self, jobs):
+        state, runs = self.get_state(), self.read_runs()
         done = self.run("--jobs", jobs)
         assert done.returncode == 0, done.stderr
-        state = (self.seeds, *map(self.get_other_version, Project.FILES))
+        assert state != self.finished_state or self.read_runs() == runs
+        self.finished_state = state
         if state not in NEW_RESULTS:
             shutil.rmtree(self.project.folder / "new", ignore_errors=True)
             assert self.run("--jobs", 1, out="new").returncode == 0
@@ -77,6 +102,30 @@ class History(RuleBasedStateMachine):
     @rule(name=FILES)
     def edit(self, name):
         self.project.edit(name, self.get_other_version(name))
+
+    @rule()
+    def grow_log(self):
+        with (self.project.folder / "sites/job.log").open("a") as log:
+            log.write("started\n")
+
+    @rule(name=FILES)
+    def touch(self, name):
+        (self.project.folder / name).touch()
+
+    @rule()
+    def rewrite_bytecode(self):
+        """Bytecode without columns stands for that of another build. Its hash shows even an edit within a second."""
+        command = [sys.executable, "-X", "no_debug_ranges", "-m", "compileall", "-f", "--invalidation-mode"]
+        subprocess.run([*command, "checked-hash", "."], cwd=self.project.folder, check=True, timeout=TIMEOUT)
+
+    @rule()
+    def start_script_that_sets_the_same_constant(self):
+        runs = self.read_runs()
+        command = [sys.executable, "-B", "-c", SCRIPT, str(self.seeds)]
+        done = subprocess.run(command, cwd=self.project.folder, capture_output=True, text=True, timeout=TIMEOUT)
+        assert (done.returncode, "of that code" in done.stderr) == (0, False), done.stderr
+        assert self.get_state() != self.finished_state or self.read_runs() == runs
+        self.finished_state = self.get_state()
 
     @rule()
     def add_seed(self):
@@ -105,3 +154,14 @@ def test_a_folder_gives_the_results_of_a_new_one_after_any_history(histories, st
         suppress_health_check=[*HealthCheck],
     )
     run_state_machine_as_test(seed(1)(History), settings=options)
+
+
+def test_steps_that_change_nothing_compute_nothing():
+    history = History()
+    history.start(jobs=1)
+    history.grow_log()
+    history.rewrite_bytecode()
+    for name in Project.FILES:
+        history.touch(name)
+    history.start_script_that_sets_the_same_constant()
+    history.teardown()
