@@ -40,11 +40,8 @@ class _ImportWatch:
         with suppress(Exception):  # The import reports its own errors.
             is_loading = target is not None or name not in sys.modules
             may_be_own = is_loading and not (_is_standard(name) or all(map(_is_in_site, path or [""])))
-            if (
-                may_be_own
-                and (spec := PathFinder.find_spec(name, path))
-                and not _is_installed(file := spec.origin or "")
-            ):
+            spec = PathFinder.find_spec(name, path) if may_be_own else None
+            if spec and not _is_installed(file := spec.origin or ""):
                 version = hash(Path(file).read_bytes())
                 (_list_versions(spec) if target else _VERSIONS.setdefault(file, [])).append(version)
 
@@ -68,14 +65,12 @@ def list_doubtful_files(sources: Mapping[str, bytes]) -> list[str]:
     A reload ends the doubt, unless another loaded module imports the file, and so may have kept a part of it.
     """
     modules = _list_modules(sources)
-    return [
-        file
-        for file, module in modules.items()
-        if {*(versions := _list_versions(module.__spec__))} != {version := hash(sources[file])}
-        and (
-            versions[-1] != version or _is_imported(module.__name__, (sources[other] for other in {*modules} - {file}))
-        )
-    ]
+    files = []
+    for file, module in modules.items():
+        *earlier, latest = (version != hash(sources[file]) for version in _list_versions(module.__spec__))
+        if latest or (any(earlier) and _is_imported(module.__name__, (sources[one] for one in {*modules} - {file}))):
+            files.append(file)
+    return files
 
 
 def list_set_constants(sources: Mapping[str, bytes]) -> list[tuple[str, str, Any]]:
