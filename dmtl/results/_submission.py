@@ -16,11 +16,9 @@ from msgspec.structs import replace
 from dmtl.core.errors import DmtlError, ResultsError
 from dmtl.experiment.config import Config, hash_config, parse_config
 from dmtl.results.files import read_config, read_first_start
+from dmtl.results.folder import EXPERIMENT_VARIABLE
 
 __all__ = ["EXPERIMENT_VARIABLE", "check_experiment", "find_stored_job", "get_submitted_experiment", "hash_experiment"]
-
-EXPERIMENT_VARIABLE = "DMTL_EXPERIMENT"
-"""The environment variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
 
 
 def hash_experiment(config: Config) -> str:

@@ -40,7 +40,6 @@ from dmtl.formats.durable import make_folder, sync_descriptor, sync_path
 from dmtl.formats.host_files import remove_old_runs
 from dmtl.formats.settings import update_resumed_settings
 from dmtl.formats.table import FORMAT
-from dmtl.results._submission import EXPERIMENT_VARIABLE
 from dmtl.results.files import read_config
 
 __all__ = [
@@ -62,6 +61,8 @@ __all__ = [
 ANSWERS_FILE = ".answers"
 CONTACTS_SUFFIX = ".contacts"
 """The end of the name of a host's file with the keys and addresses of its ranks."""
+EXPERIMENT_VARIABLE = "DMTL_EXPERIMENT"
+"""The environment variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
 PRIVATE_MODE = 0o600
 """The permissions of files with keys, or with statistics of other sites."""
 
