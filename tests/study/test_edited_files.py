@@ -191,7 +191,7 @@ def test_a_constant_that_the_imported_code_itself_changes_is_no_edit(project, ov
 def test_a_counter_in_a_class_is_no_edit(project, owner):
     rule = f"class Rule:\n    calls = 0\n    def __init__(self, owner): {owner}.calls += 1\n"
     (project.folder / RULES).write_text(f"{rule}Rule(Rule)\ndef centre(rows): return rows[0]")
-    run_study("kept")
+    assert not run_study_with_warnings()[1]
     lines = (project.folder / "kept/runs.jsonl").read_text()
     run_study("kept")
     assert (project.folder / "kept/runs.jsonl").read_text() == lines

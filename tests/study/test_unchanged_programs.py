@@ -117,8 +117,9 @@ def test_bytecode_of_another_build_of_python_is_no_edit():
 
 def test_a_script_that_sets_a_constant_computes_its_runs_once():
     write({"mine.py": SCREEN, "helper.py": HELPER})
-    assert [start_script("import helper", "helper.K = 0.5", "-B") for _ in range(2)] == [(2, 1), (0, 1)]
-    assert start() == 1
+    assert start() == 2
+    assert [start_script("import helper", "helper.K = 0.5", "-B") for _ in range(2)] == [(1, 1), (0, 1)]
+    assert start() == 0
 
 
 def test_a_module_that_a_script_writes_and_imports_before_dmtl_is_not_in_doubt():
