@@ -48,8 +48,11 @@ class _ImportWatch:
 
 def has_edited_code() -> bool:
     """Return whether any code of the user has ever been loaded with another content than its file has now."""
-    versions = [*_VERSIONS.items(), *((file, [hash(source)]) for file, source in RUN_SOURCES.items())]
-    return any({*hashes} != {hash(source)} for file, hashes in versions if (source := _read(file)) is not None)
+    versions: list[tuple[str, Any]] = [
+        *_VERSIONS.items(),
+        *((file, [hash(source)]) for file, source in RUN_SOURCES.items()),
+    ]
+    return any(set(hashes) != {hash(source)} for file, hashes in versions if (source := _read(file)) is not None)
 
 
 def find_other_version(sources: Mapping[str, bytes]) -> str:
@@ -97,7 +100,7 @@ def _list_modules(sources: Mapping[str, bytes]) -> dict[str, Any]:
     return {
         file: module
         for module in modules
-        if (file := getattr(module.__spec__, "origin", None)) in sources
+        if (file := getattr(module.__spec__, "origin", "")) in sources
         and not module.__name__.endswith(".py")
         and (file not in RUN_SOURCES or _is_imported(module.__name__, sources.values()))
     }
