@@ -18,6 +18,7 @@ from __future__ import annotations
 import sys as _sys
 from typing import TYPE_CHECKING
 
+from dmtl._own_code import watch_imports as _watch_imports
 from dmtl.core.lazy import make_lazy_exports
 from dmtl.legacy.calls import add_former_interface as _with_former
 from dmtl.legacy.paths import install_finder as _install
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
     from dmtl.results._model.trained import load as load
     from dmtl.study._api import StudyResult as StudyResult
     from dmtl.study._api import run_study as run_study
+    from dmtl.study._plots._scaling import plot_scaling as plot_scaling
 else:
     __getattr__, __dir__, __all__ = make_lazy_exports(
         __name__,
@@ -106,11 +108,13 @@ else:
             "results._model.trained": ["Trained", "load"],
             "api._fit": ["fit"],
             "study._api": ["StudyResult", "run_study"],
+            "study._plots._scaling": ["plot_scaling"],
             "api.simulate": ["Result", "simulate"],
             "api.estimators": ["MultiTaskClassifier", "MultiTaskRegressor"],
         },
     )
     __getattr__ = _with_former(__getattr__)
+    _watch_imports()
     _install()
     if "--dmtl" in _sys.argv[1:]:  # now, because a script parses its arguments before it joins
         from dmtl.peer.options import take_from_command_line as _take

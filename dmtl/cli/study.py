@@ -57,6 +57,7 @@ from dmtl.study._planning import (
     read_finished_runs,
     try_plan,
 )
+from dmtl.study._plots._charts import Sweep
 from dmtl.study._plots.sources import arrange_study
 from dmtl.study._results import GRID_FILE, Grid, read_format, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
@@ -147,7 +148,7 @@ def compute_study(
     study_plan = plan_study(
         study, format_version, resolve_entries, is_dry=is_dry_run, is_part=part_count > 1 and not is_dry_run, mpi=mpi
     )
-    grid = keep_former_keys(path, study_plan.grid)
+    grid = keep_former_keys(path, study_plan.grid, is_dry_run)
     runs = grid.settings
     results = {key: run for key, run in read_finished_runs(path, runs).items() if run.is_final}
     assigned_keys = set(list(runs)[part_index::part_count])
@@ -300,6 +301,7 @@ def report_study(
     if has_plot or html:
         check_layout(layout, grid.over, with_reference=True)
         sources = arrange_study(path, grid, results, layout)
+        request = request._replace(sweep=Sweep(grid, results, layout, path))
         if has_plot:
             request.write(sources, Path(out or path))
         if html:
@@ -314,7 +316,7 @@ def report_study(
             notes = [*grid.notes, *(note.text for note in comparison)]
             notes += ["The study is unfinished, so cells may lack runs."] * bool(grid.list_missing(results))
             pictures = request.draw_study_pictures(initial_table, results, sources)
-            write_page(scored_results, grid.over, page, pictures, initial_table, notes)
+            write_page(scored_results, grid.over, page, pictures, initial_table, notes, results)
             print(f"page: {page}")
         if has_plot or not figure:
             return
