@@ -99,7 +99,8 @@ class _Progress:
     start: dict[str, Any] = field(default_factory=dict)
     last: dict[str, Any] = field(default_factory=dict)
     state: str = "running"
-    rejected: int = 0
+    rejected: dict[int, int] = field(default_factory=dict)
+    """The number of invalid messages in each round that had any. A resumed run may log a round again."""
     changed: float = 0.0
     """The time of the rank's last event."""
 
@@ -112,6 +113,8 @@ class _Progress:
         if record is None:  # The line was interrupted.
             return
         event = record["event"]
+        if event == "round" and record.get("rejected"):
+            self.rejected[record["round"]] = record["rejected"]
         # A rank that has resumed on another host has its earlier events in another file.
         if self.source not in (None, path) and (
             event != "start" or compute_start_key(record) < compute_start_key(self.start)
@@ -124,7 +127,6 @@ class _Progress:
             self.state = "running"
         elif event == "round":
             self.last = record
-            self.rejected += self.last.get("rejected") or 0
         elif event in _STATE_AFTER_EVENT:
             self.state = _STATE_AFTER_EVENT[event]
 
@@ -198,7 +200,7 @@ class Watcher:
             least_trusted=_find_least_trusted(
                 progress.start.get("sources", []), evaluation.get("trust") or [], rank_round
             ),
-            rejected=progress.rejected,
+            rejected=sum(progress.rejected.values()),
             silence=max(0.0, time.time() - progress.changed),
             state="late" if is_late else progress.state,
         )
