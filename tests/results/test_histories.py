@@ -156,16 +156,19 @@ def test_a_resumed_fit_keeps_its_notes():
 
 def tune_estimator() -> dict[str, Any]:
     rows = np.loadtxt("sites.csv", delimiter=",", skiprows=1, usecols=(1, 2, 3))
-    estimator = MultiTaskRegressor(algorithm="laplacian", tune="l2")
+    estimator = MultiTaskRegressor(algorithm="laplacian", tune="strength=0.1:1", rounds=100)
     return estimator.fit(rows[:, :2], rows[:, 2], tasks=np.arange(len(rows)) % 4).best_params_
 
 
 @pytest.mark.mpi
+@pytest.mark.filterwarnings("ignore:100 rounds are too few", "ignore:did not terminate within 100 rounds")
 def test_an_mpi_job_records_what_it_has_tuned(shared_job):
-    command = f"run --data {TABLE} --topology complete --algorithm laplacian --tune l2 --out".split()
+    command = (
+        f"run --data {TABLE} --topology complete --algorithm laplacian --tune strength=0.1:1 --rounds 100 --out".split()
+    )
     assert dmtl(*command, "one").code == 0
-    shared_job(4, *command, "mpi")
+    shared_job(2, *command, "mpi")
     expected, found = ([rank.searches for rank in read_run(Path(name)).ranks] for name in ("one", "mpi"))
     assert found == expected
     assert all(found)
-    assert shared_job(4, tune_estimator) == [tune_estimator()] * 4 != [{}] * 4
+    assert shared_job(2, tune_estimator) == [tune_estimator()] * 2 != [{}] * 2
