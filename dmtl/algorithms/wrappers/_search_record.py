@@ -36,7 +36,7 @@ def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
     method: Any = algorithm
     while not isinstance(method, Tuned):
         if isinstance(method, Regrouped):  # It wraps the state only after a rank has died.
-            method, state = method._get_reported_attempt(state)
+            method, state = method.get_reported_attempt(state)
         elif hasattr(method, "inner") and hasattr(state, "inner"):
             method = method.inner
             state = state.inner

@@ -203,22 +203,22 @@ class Regrouped(Wrapped[Any]):
 
     def ending(self, state: Any) -> str:
         """Describe how near the attempt whose model is reported is to termination."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return "" if model is None else method.ending(model)
 
     def optimality_gap(self, state: Any) -> float | None:
         """Return the bound of the reported attempt, which refers to the objective of that attempt's ranks."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return None if model is None else method.optimality_gap(model)
 
     def predictors(self, state: Any) -> tuple[Mat, Vec]:
         """Return the predictors of the attempt whose model is reported."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
 
     def _finish(self, state: Any, task: Task, view: View) -> Any:
         """Let the reported attempt do its final work, and return the state with the resulting model."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         if not isinstance(state, State):
             return method._finish(model, task, view)
         attempt = state.kept or state.running
@@ -233,26 +233,26 @@ class Regrouped(Wrapped[Any]):
 
     def _get_iterate(self, state: Any) -> Vec:
         """Return the model by which the reported attempt's convergence is judged."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         iterate: Vec = state.x if model is None or isinstance(model, State) else method._get_iterate(model)
         return iterate
 
     def _inference(self, state: Any, task: Task) -> Inference | None:
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return None if model is None else method._inference(model, task)
 
     def _get_caution(self, state: Any) -> Caution:
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return Caution.UNSTATED if model is None else method._get_caution(model)
 
     def evaluate(self, state: Any, task: Task) -> Mapping[str, float]:
         """Return the evaluation of the attempt whose model is reported."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return task.evaluate(state.x) if model is None else method.evaluate(model, task)
 
     def steps_taken(self, state: Any) -> int | None:
         """Return the number of steps of the attempt whose model is reported."""
-        method, model = self._get_reported_attempt(state)
+        method, model = self.get_reported_attempt(state)
         return None if model is None else method.steps_taken(model)
 
     def metrics(self, state: Any, view: View) -> Mapping[str, Any]:
@@ -271,7 +271,7 @@ class Regrouped(Wrapped[Any]):
         metrics = node.algorithm.metrics(state.running.model, attempt_view)
         return default_metrics | {name: value for name, value in metrics.items() if np.isscalar(value)}
 
-    def _get_reported_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
+    def get_reported_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
         """Return the method and the state of the attempt whose model the rank reports as its own.
 
         That is the earlier attempt until the running one has caught up. The state is None if only the model is known.
