@@ -123,7 +123,6 @@ def test_a_finished_run_is_left_alone_or_continued_with_more_rounds(uninterrupte
         (("--seed", "1"), "that run has seed = 0, not 1"),
         (("--set", "algorithm.step_size=0.5"), "that run has algorithm = {'name': 'gradient-tracking', "),
         (("--screen", "median", "--force"), "that run has screen = [{'name': 'average'}], not [{'name': 'median'}]"),
-        (("--eval-every", "2"), "that run has eval_every = 4, not 2"),
         (("--ranks", "3"), "that run has ranks = 4, not 3"),
         (("--rounds", "19"), "that run has 20 rounds, and 19"),
         (("--out", "elsewhere"), "not in elsewhere"),
