@@ -33,6 +33,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain
+from types import SimpleNamespace
 
 import numpy as np
 
@@ -84,6 +85,15 @@ def _make_idle_if_costly(node: Node) -> Node:
     idle_node = _IdleNode(node.view, node.task, node.algorithm, node.screen, node.attack, node.channel, node.dtype)
     idle_node.first = node.first
     return idle_node
+
+
+def _undo_last_step(nodes: Sequence[Node], states: Sequence[NodeState]) -> list[NodeState]:
+    """Return states with only the models that the nodes would have if the run had more rounds."""
+    models = (
+        state.x if node.algorithm.done(state.model) else node.algorithm._get_iterate(state.model)
+        for node, state in zip(nodes, states, strict=True)
+    )
+    return [state._replace(model=SimpleNamespace(x=x)) for state, x in zip(states, models, strict=True)]
 
 
 class Twin:
@@ -222,8 +232,13 @@ class Twin:
                     self._finish_round = None
                 if exchange := self._backend.twin_exchange:
                     exchange.has_run_ended = has_method_terminated(self._backend.nodes, attacked_states)
-                self._run_until(get_round(attacked_states))
-                self._shifts.update(attacked_states, self._states)
+                self._run_until(round := get_round(attacked_states))
+                twin_states = self._states
+                # An extended run inherits these maxima, so only ``finish`` compares the personalised models.
+                if self._plan.config.personalise and round == self._plan.config.rounds:
+                    attacked_states = _undo_last_step(self._backend.nodes, attacked_states)
+                    twin_states = _undo_last_step(self._nodes, twin_states)
+                self._shifts.update(attacked_states, twin_states)
 
     def finish(self, attacked_states: Sequence[NodeState]) -> dict[int, Influence]:
         """Finish the twin, and return the influence of the attack on each honest rank for which it is known."""

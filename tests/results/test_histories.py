@@ -121,6 +121,14 @@ def test_drawn_histories_read_as_the_undisturbed_run(job):
         assert read_results(printed) == expected, history
 
 
+def test_personalising_at_an_earlier_end_does_not_count_in_the_influence_of_an_attack():
+    job = f"{RUN} --algorithm pdmm --byzantine 1 --attack alie --screen median --personalise --out run"
+    expected = read_results(run_start(f"{job} --rounds {ROUNDS}", Start("anna")))
+    shutil.rmtree("run")
+    run_start(f"{job} --rounds 6", Start("anna"))
+    assert read_results(run_start(f"run --resume run --rounds {ROUNDS}", Start("anna"))) == expected
+
+
 def test_the_first_start_is_found_on_a_host_whose_name_sorts_last():
     run_start(f"{JOBS['attacked']} --rounds 2 --out run", Start("bert"))
     run_start("run --resume run --rounds 4", Start("anna"))
