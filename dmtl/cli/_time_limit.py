@@ -55,12 +55,12 @@ watcher() {{
     kill -KILL "${{found[@]}}" $$
 }}
 rank="$(declare -p {variables} 2> /dev/null; declare -f handlers watcher)"'
-trap "" USR2; (trap "" XCPU; watcher "$1" < /dev/null &> /dev/null &); shift; exec "$@"'
+trap "" {ignored}; (trap "" XCPU; watcher "$1" < /dev/null &> /dev/null &); shift; exec "$@"'
 stop=$(mktemp "$PWD/.dmtl-stop.XXXXXX" || mktemp "$HOME/.dmtl-stop.XXXXXX") || exit
 stop_ranks() {{ [ -s "$stop" ] || echo $(($(date +%s%3N) + {ahead})) > "$stop"; }}
 warned='' cancelled='' timer=''
 trap 'rm -f "$stop"; [ -z "$timer" ] || kill "$timer" 2> /dev/null' EXIT
-trap 'warned=yes; stop_ranks' USR1 XCPU # the time limit is near
+trap 'warned=yes; stop_ranks' USR1 # the time limit is near
 trap 'cancelled=yes; stop_ranks' TERM INT
 """
 _TIMER_SCRIPT = """\
@@ -68,10 +68,10 @@ _TIMER_SCRIPT = """\
 timer=$!
 """
 _WAIT_SCRIPT = """\
-trap '' USR2 # LSF sends it to all processes, and only this script is to act on it
+trap '' USR2 XCPU # a scheduler may send these to all processes, and the launcher must survive them
 {start} &
 launcher=$!
-trap 'warned=yes; stop_ranks' USR2
+trap 'warned=yes; stop_ranks' USR2 XCPU
 while kill -0 "$launcher" 2> /dev/null; do wait "$launcher"; done # a trap interrupts wait
 wait "$launcher"
 code=$?
@@ -79,16 +79,20 @@ trap '' USR1 USR2 XCPU TERM INT
 """
 
 
-def format_supervised_run(scheduler: Scheduler, job: Job, command: str, variables: Sequence[str]) -> str:
+def format_supervised_run(
+    scheduler: Scheduler, job: Job, command: str, variables: Sequence[str], ignored: str = "USR2 XCPU"
+) -> str:
     """Return the shell lines that run the command ``command``, and stop its ranks before the time limit.
 
-    The command must contain ``RANK_WRAPPER``. Its ranks get the environment ``variables`` on all nodes. Afterwards
-    ``$code`` is its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
+    The command must contain ``RANK_WRAPPER``. Its ranks get the environment ``variables`` on all nodes, and ignore
+    the signals ``ignored``. Afterwards ``$code`` is its exit code, and ``$warned`` and ``$cancelled`` say why it was
+    stopped.
     """
     poll_seconds = round(max(0.5, min(job.ranks / MAX_POLLS_PER_SECOND, job.warn_before / 6)), 1)
     grace_seconds = max(MIN_GRACE_SECONDS, round(job.warn_before * 5 / 6 - poll_seconds))
+    ahead = round(1000 * (poll_seconds + 0.5))
     text = _WATCHER.format(
-        look=poll_seconds, ahead=round(1000 * (poll_seconds + 0.5)), grace=grace_seconds, variables=" ".join(variables)
+        look=poll_seconds, ahead=ahead, grace=grace_seconds, variables=" ".join(variables), ignored=ignored
     )
     if not scheduler.warns:
         timer = _TIMER_SCRIPT.format(before=job.warn_before)

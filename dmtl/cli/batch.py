@@ -258,8 +258,8 @@ def _build_resuming_script(
         # Whoever submits the script has decided on the code that its run names.
         trust=" --trust-code" if has_import_path(to_toml(config)) else "",
         arguments=shlex.join(arguments),
-        run=format_supervised_run(
-            scheduler, job, f'{job.start(around=RANK_WRAPPER)} "$@"', (*_RANK_VARIABLES, EXPERIMENT_VARIABLE)
+        run=format_supervised_run(  # The ranks handle XCPU, which the kernel sends to them and not to the script.
+            scheduler, job, f'{job.start(around=RANK_WRAPPER)} "$@"', (*_RANK_VARIABLES, EXPERIMENT_VARIABLE), "USR2"
         ),
         summary=summary if command == "fit" else "",
         count=_locate_counter(str(locate_run_folder(config))),

@@ -302,11 +302,11 @@ def test_a_job_at_its_time_limit_is_queued_again_and_resumes(cluster):
     assert cluster.queued_again() == 1
 
 
-@pytest.mark.parametrize(("warning", "to_all"), [(signal.SIGUSR2, True), (signal.SIGXCPU, False)], ids=["USR2", "XCPU"])
+@pytest.mark.parametrize("warning", [signal.SIGUSR2, signal.SIGXCPU], ids=["USR2", "XCPU"])
 @pytest.mark.every_case
-def test_a_job_that_is_warned_of_another_limit_saves_and_is_queued_again(tmp_path, warning, to_all):
+def test_a_job_that_is_warned_of_another_limit_saves_and_is_queued_again(tmp_path, warning):
     cluster = Cluster(tmp_path, "lsf")
-    assert cluster.submit(WAIT, warning, to_all=to_all) == 99
+    assert cluster.submit(WAIT, warning, to_all=True) == 99
     assert (cluster.out / "node.1.5.tar").exists()
 
 
