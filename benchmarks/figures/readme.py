@@ -1,6 +1,8 @@
 """Draw the README's figures by the commands above them, and repeat its first run on five seeds.
 
 python benchmarks/figures/readme.py [--parts breakdown spectral-gap scaling first-run] [--out docs/images]
+
+It writes breakdown.png, spectral-gap.png and scaling.png. The last one needs two idle cores.
 """
 
 from __future__ import annotations
