@@ -163,8 +163,7 @@ class ChosenFiles:
         self.folder = folder
         files = sorted(run.files, key=lambda file: (file.rank < 0, (file.first or run.first).sort_key[:2], file.path))
         self.events = {file.path: file.rank for file in files}
-        """The rank of each file of events, which is -1 for a file with all ranks of a host. Earlier starts come first.
-        """
+        """The rank of each file of events, or -1 for a file with all ranks of a host. Earlier starts come first."""
         self.other_events = other_events
         """The files of events that belong to other runs."""
         self.fit_records = [path for path in paths if path.match("fit-*.json")]

@@ -233,12 +233,11 @@ class Twin:
                 if exchange := self._backend.twin_exchange:
                     exchange.has_run_ended = has_method_terminated(self._backend.nodes, attacked_states)
                 self._run_until(round := get_round(attacked_states))
-                twin_states = self._states
+                runs = attacked_states, self._states
                 # An extended run inherits these maxima, so only ``finish`` compares the personalised models.
                 if self._plan.config.personalise and round == self._plan.config.rounds:
-                    attacked_states = _undo_last_step(self._backend.nodes, attacked_states)
-                    twin_states = _undo_last_step(self._nodes, twin_states)
-                self._shifts.update(attacked_states, twin_states)
+                    runs = _undo_last_step(self._backend.nodes, runs[0]), _undo_last_step(self._nodes, runs[1])
+                self._shifts.update(*runs)
 
     def finish(self, attacked_states: Sequence[NodeState]) -> dict[int, Influence]:
         """Finish the twin, and return the influence of the attack on each honest rank for which it is known."""

@@ -38,8 +38,7 @@ def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
         if isinstance(method, Regrouped):  # It wraps the state only after a rank has died.
             method, state = method.get_reported_attempt(state)
         elif hasattr(method, "inner") and hasattr(state, "inner"):
-            method = method.inner
-            state = state.inner
+            method, state = method.inner, state.inner
         else:
             return []
     if not hasattr(state, "stage") or state.stage < len(state.losses):
