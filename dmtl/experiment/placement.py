@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
-from dmtl.network.conditions import parse_joins
+from dmtl.network.conditions import ANY_TIME
 from dmtl.network.weights import Links, build_links
 
 __all__ = ["agree_on_placement", "place_by_costs", "place_by_rows"]
@@ -41,8 +41,8 @@ def agree_on_placement(
         raise CompatibilityError(
             f"there are {rank_count} ranks and {collective.size} processes. Start at most {rank_count}."
         )
-    late_ranks = {rank for rank, round in parse_joins(config.join, rank_count).items() if round is None}
-    if not config.place and late_ranks >= set(range(collective.size, rank_count)):
+    # Such ranks are the last ones. Their numbers are checked later, since the data may turn out to have more tasks.
+    if not config.place and rank_count - config.join.count(ANY_TIME) <= collective.size:
         return np.arange(rank_count) * (np.arange(rank_count) < collective.size)
 
     def compute_assignment() -> list[int]:
