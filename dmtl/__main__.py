@@ -140,7 +140,7 @@ def _suggest(error: Exception, began: float) -> str:
     if isinstance(error, ResultsError) and isinstance(error.__cause__, OSError):  # No option mends the disk.
         return ""
     processes = max(2, detect_launcher().size) if detect_launcher().is_parallel else 1
-    return suggest_command(cli.commands.get(sys.argv[1]), sys.argv[2:], began, processes)
+    return suggest_command(cli.commands.get(sys.argv[1]), sys.argv[2:], began, processes, error)
 
 
 def _fail_together(error: click.ClickException | DmtlError) -> int:

@@ -43,12 +43,16 @@ _FLAGS_WITHOUT_SUGGESTION = ("--config", "--resume", "--start-from", "--from", "
 
 
 def suggest_command(
-    command: click.Command | None, arguments: Sequence[str], start_time: float, processes: int = 1
+    command: click.Command | None,
+    arguments: Sequence[str],
+    start_time: float,
+    processes: int = 1,
+    refusal: Exception | None = None,
 ) -> str:
     """Return " Try: " and a command, or an empty string if none is found.
 
     ``arguments`` holds the command's arguments, and ``start_time`` is the processor time at its start. ``processes`` is
-    the number of processes of the MPI job.
+    the number of processes of the MPI job, and ``refusal`` the command's error, if it is known.
     """
     if (
         command
@@ -70,7 +74,7 @@ def suggest_command(
         guard_imports(_refuse_code),
         use_command_line(),
     ):
-        if corrected_words := _search_corrections(command, words, start_time + _SEARCH_SECONDS, processes):
+        if corrected_words := _search_corrections(command, words, start_time + _SEARCH_SECONDS, processes, refusal):
             if script := os.environ.get("DMTL_SCRIPT"):  # run_mpi.sh asks for the configuration before it starts ranks.
                 return f" Try: {shlex.join([script, *(word for word in corrected_words if word != '--print-config')])}"
             return f" Try: {shlex.join(['dmtl', *corrected_words])}"
@@ -102,11 +106,13 @@ def _refuse_code(import_path: str) -> None:
     raise RuntimeError("code is not loaded for a hint.")  # This ends the search.
 
 
-def _search_corrections(command: click.Command, words: list[str], deadline: float, processes: int) -> list[str]:
+def _search_corrections(
+    command: click.Command, words: list[str], deadline: float, processes: int, refusal: Exception | None
+) -> list[str]:
     """Return the accepted arguments of ``dmtl`` that need the fewest corrections, or an empty list.
 
     The search is breadth-first, and stops after ``_MAX_PLANS`` plans or at the processor time ``deadline``. The result
-    is also empty if ``words`` are accepted as they are.
+    is also empty if the ``refusal`` came after planning, because no plan can then show that it is fixed.
     """
     corrections = deque([words])
     tried_candidates: list[list[str]] = []
@@ -116,8 +122,10 @@ def _search_corrections(command: click.Command, words: list[str], deadline: floa
             continue
         tried_candidates.append(candidate)
         error = _find_error(command, candidate, processes)
-        if error is None:  # If the original error came after planning, no plan can show that it is fixed.
+        if error is None:
             return [] if candidate is words else [str(command.name), *candidate]
+        if candidate is words and isinstance(error, ResultsError) and isinstance(refusal, ConfigError):
+            return []  # The refused command itself has filled the folder.
         corrections.extend(propose_corrections(command, candidate, error))
     return []
 
@@ -137,6 +145,8 @@ def _plan_command(name: str, parameters: dict[str, Any], processes: int) -> None
     from dmtl.experiment.config import parse_config
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results.folder import check_folder_free
+    from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check_features
+    from dmtl.runtime.local.backend import Local
 
     command_options = ("quiet", "print_config", "as_json", "b", "hosts", "jobs", "dry_run", "part", "mpi", "finished")
     flags = {key: value for key, value in parameters.items() if key not in command_options}
@@ -163,5 +173,8 @@ def _plan_command(name: str, parameters: dict[str, Any], processes: int) -> None
         if 0 < config.ranks < processes:
             raise ConfigError(f"Give --ranks {processes}.")
     plan.node(0)  # This runs the checks that need a task.
+    if name != "check" and not parameters.get("print_config"):
+        in_job = [MPI, SEVERAL_TASKS] if processes < plan.topology.size else [MPI]
+        check_features(plan, in_job if processes > 1 else Local().list_unsupported_features(plan))
     if plan.config.out and name != "check":
         check_folder_free(plan.config)
