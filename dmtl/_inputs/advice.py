@@ -178,9 +178,9 @@ def _format_setting(name: str, value: Value) -> str:
 
 
 def _format_flag(name: str, value: Value) -> str:
-    """Return ``--name value``, quoted for a shell, or the flag alone if the value is None or True."""
-    flag = f"--{name.replace('_', '-')}"
-    if value is None or value is True:
+    """Return ``--name value``, quoted for a shell, or the flag alone if the value is None or a Boolean."""
+    flag = f"--{'no-' * (value is False)}{name.replace('_', '-')}"
+    if value is None or isinstance(value, bool):
         return flag
     if isinstance(value, tuple):  # The flags of fit also take a comma between names.
         value = "+".join(f"[{item}]" if "+" in item or "," in item else item for item in value)

@@ -197,11 +197,13 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
     """Check a method against late and lost messages, and return the warnings."""
     name = config.algorithm["name"]
     needs_fresh_messages = Needs.FRESH in method.needs
+    synchronous = "--transport auto" + " without --seconds" * bool(config.seconds)
     if needs_fresh_messages and (config.asynchronous or conditions.link.age):
         obstacle = f"transport {config.transport!r}" if config.asynchronous else f"link {config.link!r}"
+        remedy = synchronous if config.asynchronous else "a link without age"
         raise CompatibilityError(
             f"{name!r} needs every message in its own round, and {obstacle} delivers messages of earlier rounds. "
-            f"Use {format_methods_without(Needs.FRESH)}, or --transport sync."
+            f"Use {format_methods_without(Needs.FRESH)}, or {remedy}."
         )
     disruptions = {
         "a time-varying graph": config.time_varying,
@@ -223,14 +225,14 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
     if config.seconds and not config.asynchronous:
         raise CompatibilityError(
             "--seconds stops each rank by its local clock, and synchronous ranks would wait for one that has stopped. "
-            "Use --transport async or simulated-async, or --rounds."
+            "Replace it with --rounds, or use --transport simulated-async, or async under mpirun."
         )
     if config.asynchronous and (
         conditions.joins or conditions.later or conditions.splits or conditions.link.age or config.time_varying
     ):
         raise CompatibilityError(
             "join, split, time-varying and link age count common rounds, and asynchronous ranks have none. "
-            "Use --transport sync, or link delay, jitter and drop."
+            f"Use link delay, jitter and drop instead, or {synchronous}."
         )
     if needs_fresh_messages and conditions.link.drop and not method.tolerates_loss:
         return [f"{name!r} needs every message; lost ones change its limit, and the error stays."]

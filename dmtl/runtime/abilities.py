@@ -51,7 +51,7 @@ _CENTRAL_ERROR = (
     "{method!r} uses the data of all tasks, for comparison, so it runs in one process only. Use 'dmtl run' alone."
 )
 _NEEDS_PROCESS_PER_RANK = " needs a process for each rank. Start: mpirun -n {ranks} dmtl run ..."
-_IN_FLIGHT_ERROR = "simulated-async cannot be resumed: messages in flight are not saved. Run it again."
+_IN_FLIGHT_ERROR = "simulated-async cannot save messages in flight. Run it without --checkpoint-every and --resume."
 _OWN_CHECKPOINTS_ERROR = "a loop of your own has states that dmtl does not know. Use peer.save and peer.restore."
 
 ONE_PROCESS: UnsupportedFeatures = {

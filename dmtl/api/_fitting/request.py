@@ -17,9 +17,9 @@ from dmtl.data.collective import Collective
 from dmtl.experiment._translation import translate_alias
 from dmtl.experiment.config import Config, parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.registry import list_component_names
+from dmtl.experiment.registry import BUILTIN, list_component_names
 from dmtl.experiment.settings import merge_options, to_spec
-from dmtl.experiment.specs import Given, Spec
+from dmtl.experiment.specs import Given, Spec, get_setting_types
 from dmtl.network.generators.common import MAX_RANKS
 from dmtl.results._model.new_rows import parse_file_spec
 
@@ -178,6 +178,14 @@ class Request:
         if changes and isinstance(method, Given):
             raise ConfigError(
                 "random, robust and certify are settings of the method. Give them to the object in 'algorithm'."
+            )
+        name = translate_alias("algorithm", method)["name"] if changes else ""
+        if name in BUILTIN["algorithm"] and (lacking := changes.keys() - get_setting_types("algorithm", name).keys()):
+            given, remedy = advise(min(lacking), changes[min(lacking)]), "Leave that out"
+            if changes.get("random") == "formula":
+                given, remedy = "the formula's grouping term", f"Name its column by {advise('data.task')} instead"
+            raise ConfigError(
+                f"{given} is for the mixed model, and not for {name!r}. {remedy}, or leave out {advise('algorithm')}."
             )
         return method | changes if changes else method
 

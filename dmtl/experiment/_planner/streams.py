@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from dmtl._inputs.advice import advise
 from dmtl.algorithms.online._filters import MAX_FEATURES
 from dmtl.algorithms.online._hedged_stream import HedgedStream
 from dmtl.algorithms.online._raw_columns import CHECKED_ROWS, describe_raw_columns, find_raw_columns
@@ -28,7 +29,8 @@ def plan_hedged_stream(method: HedgedStream, draft: Draft) -> Plan:
     """Return the plan of 'hedged-stream'; raise CompatibilityError without a stream that it can learn."""
     name = draft.config.algorithm["name"]
     if not draft.config.stream:
-        raise CompatibilityError(f"{name!r} learns each row once, as it arrives. Add --stream 1, or use 'auto'.")
+        remedy = advise("stream", 1, "Add {}, or use 'auto'.") or "Use 'auto'."
+        raise CompatibilityError(f"{name!r} learns each row once, as it arrives. " + remedy)
     return check_stream_tasks(name, draft, "resilient-mtl").assemble(method)
 
 
