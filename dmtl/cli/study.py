@@ -266,8 +266,8 @@ def report_study(
 ) -> None:
     """Print the table of a study's results, and draw it into the file ``figure`` if one is given.
 
-    With ``plots`` or ``html``, write those figures or the HTML page instead. The parameters are the options of
-    ``dmtl report``.
+    With ``plots`` or ``html``, write those figures or the HTML page, and print no table in the form "text". The
+    parameters are the options of ``dmtl report``.
     """
     path = Path(folder)
     grid = read_grid(path)._replace(has_baseline=False) if no_baseline else read_grid(path)
@@ -315,9 +315,12 @@ def report_study(
             notes += ["The study is unfinished, so cells may lack runs."] * bool(grid.list_missing(results))
             pictures = request.draw_study_pictures(initial_table, results, sources)
             write_page(scored_results, grid.over, page, pictures, initial_table, notes)
-            print(f"page: {page}")
-        if has_plot or not figure:
+            (print if form == "text" else print_notice)(f"page: {page}")
+        if form == "text" and (has_plot or not figure):
             return
+    if metric in ("gap", "objective"):
+        print_notice(f"only figures show the {metric}, so the table has the study's default metric.")
+        layout = layout._replace(metric="")
     table = make_table(grid, results, layout, format_version)._replace(notes_file=find_notes_file(path))
     print(format_table(table, form), end="")
     finished_runs = {key: runs[key] for key in grid.runs if key in runs}
@@ -328,7 +331,7 @@ def report_study(
     )
     for sentence in advise_on_study([*filter(layout.includes, results)]):
         print_notice(sentence, warning=True)
-    if figure:
+    if figure and not has_plot:
         write_table_figure(table, Path(figure), width or 1, results)
 
 

@@ -119,6 +119,11 @@ def _make_unknown_name_error(kind: str, name: str) -> ConfigError:
     """Return the error for a name that no component of this kind has."""
     if message := describe_missing_component(kind, name):
         return ConfigError(message)
+    if kind == "data" and name in ("frame", "arrays", "tasks"):
+        return ConfigError(
+            f"data {name!r} are objects of a Python program, which a run's folder does not hold. "
+            "Run that program again, or start a new run on a file with the rows."
+        )
     if alias := look_up_alias(kind, name):
         screen = f" It needs the screen {alias.screen!r}." if alias.screen else ""
         hint = f"Did you mean {alias.component!r}?{screen} {alias.difference}"

@@ -22,7 +22,9 @@ see ``formats._population_file``.
 from __future__ import annotations
 
 import re
+import tomllib
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache, partial
 from math import prod
 from pathlib import Path
@@ -31,6 +33,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 import msgspec
 import numpy as np
 
+from dmtl._inputs.files import read_text
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
@@ -228,9 +231,12 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
         )
     if not models_by_task:
         reasons = files.describe_outdated_models() or files.describe_other_runs()
+        advice = "Give the folder of a run that has ended."
+        with suppress(OSError, ValueError, RecursionError):
+            if "shift" in tomllib.loads(read_text(root / "config.toml")):
+                advice = "A run with --shift stores none, because new rows are not shifted. Run it without."
         raise ResultsError(
-            f"{folder} has no trained models. Give the folder of a run that has ended."
-            + "".join(f" Note that {reason}" for reason in reasons)
+            f"{folder} has no trained models. {advice}" + "".join(f" Note that {reason}" for reason in reasons)
         )
     return models_by_task
 

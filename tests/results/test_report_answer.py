@@ -31,6 +31,8 @@ def compared(*gains, **fields):
         ((1, 0, -1), "1 of 3 ranks gains over alone, but not site 2"),
         ((nan, -1, 1, 1), "2 of 4 ranks gain over alone, but not site 0 and site 1"),
         ((-1, -1, -1, -1), "0 of 4 ranks gain over alone, and 4 lose"),
+        ((-1, -1), "0 of 2 ranks gain over alone, and 2 lose"),
+        ((0, -1), "0 of 2 ranks gain over alone, and 1 loses"),
     ],
 )
 def test_ranks_that_gain_are_counted_and_a_few_that_lose_are_named(gains, text):
@@ -38,8 +40,8 @@ def test_ranks_that_gain_are_counted_and_a_few_that_lose_are_named(gains, text):
 
 
 def test_a_task_whose_name_is_a_number_does_not_read_as_a_count():
-    run = compared(-1)
-    run = replace(run, outcomes=(replace(run.outcomes[0], label="10"),))
+    run = compared(-1, 1)
+    run = replace(run, outcomes=(replace(run.outcomes[0], label="10"), run.outcomes[1]))
     assert describe_findings([LOCAL, run])[0].endswith("but not task 10.")
 
 

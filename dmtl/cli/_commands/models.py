@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -248,6 +249,9 @@ def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> No
 
     _guard_run_code(run_folder, trust_code)
     run = load(run_folder)
-    run.export(out, task)
+    with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+        run.export(out, task)
+    for warning in caught:
+        print_notice(str(warning.message), warning=True)
     if run.facts.pixel_range > 1:
         print_notice(f"{out} takes flattened images whose pixels are divided by {run.facts.pixel_range}")

@@ -160,7 +160,7 @@ def _describe_gain_counts(summary: RunReport) -> str:
     ]  # A diverged rank has NaN.
     if not worse_labels:
         return text
-    if len(worse_labels) > MAX_NAMED_RANKS:
-        return f"{text}, and {len(worse_labels)} lose"
+    if len(worse_labels) > MAX_NAMED_RANKS or not summary.improved:
+        return f"{text}, and {len(worse_labels)} {'lose' if len(worse_labels) > 1 else 'loses'}"
     names = [f"task {label}" if label.isdigit() else label for label in worse_labels]  # A number would read as a count.
     return f"{text}, but not {join_names(names)}"

@@ -282,11 +282,11 @@ def _is_minimising_loss(config: Mapping[str, Any]) -> bool:
     """Return whether the method of a run lowers the training loss.
 
     One that plans its own rounds does not, as it takes a posterior mean. Nor does a screened variant, or 'laplacian'
-    with strength=auto, or 'dsml', which starts at a fitted model and then drops features.
+    with strength=auto, or 'dsml' and 'pdmm', which start at models that fit each rank's own rows.
     """
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
-    if name == "dsml" or (name == "laplacian" and config["algorithm"].get("strength") == "auto"):
+    if name in ("dsml", "pdmm") or (name == "laplacian" and config["algorithm"].get("strength") == "auto"):
         return False
     is_builtin = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports no user code.
     method = find_component("algorithm", str(name)) if is_builtin else object

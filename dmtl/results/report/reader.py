@@ -213,6 +213,8 @@ def read_run(path: str | Path) -> Run:
     folder = Path(path)
     run_files = open_run(folder)
     logs = append_continuations(folder, read_logs(run_files))
+    if not logs and run_files.models:
+        raise ResultsError(f"{folder} has models, but no events to report. 'dmtl summary' and 'dmtl predict' read it.")
     if not logs:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
     config = read_settings(folder)
