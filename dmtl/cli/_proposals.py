@@ -17,22 +17,13 @@ from pathlib import Path
 import click
 
 from dmtl._inputs.advice import Advice, format_stored_text, use_entry_point
-from dmtl.core.errors import DmtlError
+from dmtl.core.errors import SETTING_SYNONYMS, DmtlError
 
 __all__ = ["propose_corrections"]
 
 _NEVER_PROPOSED = ("--force", "--trust-code", "--overwrite", "--config", "--resume", "--start-from", "--from", "--set")
 _NEVER_ADVISED = ("overwrite", "data.min_count", "data.target")
 """The settings that only the user may decide, since they delete results, disclose more, or choose the target."""
-_SETTING_SYNONYMS = {
-    "lambda": "strength",
-    "lam": "strength",
-    "lr": "step_size",
-    "std": "sigma",
-    "degree": "d",
-    "k": "d",
-}
-"""Common names of settings, each with its name in dmtl. They apply if a component has no setting of the typed name."""
 _LOSS_RATE_FLAGS = ("--drop-rate", "--drop-prob", "--packet-loss", "--message-loss", "--loss-rate")
 _MIN_SIMILARITY = 0.75
 """The minimum share of letters that a name and its misspelling have in common. One of four letters may be wrong."""
@@ -99,11 +90,8 @@ def _move_loss_rate_to_link(words: list[str], flag: str) -> list[str]:
 
 def _correct_name(words: list[str], name: str, valid_names: tuple[str, ...]) -> Iterator[list[str]]:
     """Yield the command with an unknown name corrected, if it occurs once and matches just one of ``valid_names``."""
-    candidates = (
-        [_SETTING_SYNONYMS[name]]
-        if _SETTING_SYNONYMS.get(name) in valid_names
-        else _find_close_names(name, valid_names)
-    )
+    synonym = SETTING_SYNONYMS.get(name, "")
+    candidates = [synonym] if synonym in valid_names else _find_close_names(name, valid_names)
     pattern = re.compile(rf"(?<![\w.-]){re.escape(name)}(?![\w.-])")
     if len(candidates) == 1 and sum(len(pattern.findall(word)) for word in words) == 1:
         yield [pattern.sub(lambda _: candidates[0], word) for word in words]

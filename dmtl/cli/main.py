@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from importlib import import_module
+from typing import Any
 
 import click
 
@@ -65,6 +66,17 @@ class _Grouped(click.Group):
             if not any(SYNONYMS.get(flag, flag) in param.opts for param in self.commands["run"].params):
                 raise
             raise click.UsageError(f"{flag} needs a command before it, as in 'dmtl run {flag} ...'.", ctx) from None
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command. If 'topology' is given an option about attackers, name the command that has it."""
+        try:
+            return super().invoke(ctx)
+        except click.NoSuchOption as error:
+            flag = error.option_name
+            if ctx.invoked_subcommand != "topology" or flag not in ("--byzantine", "--attack", "--screen"):
+                raise
+            advice = f"'dmtl check --topology GRAPH {flag} ...' judges attackers on a graph."
+            raise click.NoSuchOption(flag, f"{error.message.rstrip('.')}. {advice}", ctx=error.ctx) from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands of each group, with the first sentences of their descriptions."""

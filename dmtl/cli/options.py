@@ -83,6 +83,10 @@ class Sectioned(click.Command):
                     message = f"{error.message.rstrip('.')}. {advice}"
                     raise click.NoSuchOption(error.option_name, message, ctx=ctx) from None
             raise
+        except click.BadParameter as error:
+            if error.param and error.param.name == "transport" and {"mpi", "--transport=mpi"} & {*args}:
+                error.message += f" For MPI ranks, {'give --mpi' if '--mpi' in valid_flags else 'use mpirun'} instead."
+            raise
         if extra_words and not ctx.resilient_parsing:
             advice = ""
             if extra_words[0].endswith(".toml"):

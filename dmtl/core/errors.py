@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from typing import Any
 
 __all__ = [
+    "SETTING_SYNONYMS",
     "STEP_SIZE_ADVICE",
     "CompatibilityError",
     "ConfigError",
@@ -175,13 +176,26 @@ class ResultsError(DmtlError, OSError):
     exit_code = 5
 
 
+SETTING_SYNONYMS = {
+    "lambda": "strength",
+    "lam": "strength",
+    "lr": "step_size",
+    "std": "sigma",
+    "degree": "d",
+    "k": "d",
+    "samples": "rows",
+}
+"""Common names of settings, each with its name in dmtl. They apply if a component has no setting of the typed name."""
+
+
 def make_unknown_name_error(kind: str, name: str, allowed_names: Iterable[str], advice: str = "") -> ConfigError:
     """Create the error for an unknown ``name`` of some ``kind``. It suggests the closest match and lists all names."""
     # The names are sorted, so that all ranks produce the same text and one of them can print it for all.
     names = sorted(allowed_names)
     from difflib import get_close_matches  # It is imported late, because every rank loads this module.
 
-    close_matches = get_close_matches(name, names, n=1)
+    synonym = SETTING_SYNONYMS.get(name)
+    close_matches = [synonym] if synonym in names else get_close_matches(name, names, n=1)
     hint = f" Did you mean {close_matches[0]!r}?" if close_matches else ""
     error = ConfigError(f"unknown {kind} {name!r}.{hint}{advice} Allowed: {', '.join(names) or 'none'}.")
     error._unknown_name = (name, tuple(names))

@@ -29,6 +29,9 @@ def test_topology_draws_into_out(tmp_path):
         ("run --async", "--transport async"),
         ("run --asynchronous", "--transport async"),
         ("study --asynchronous", "--transport simulated-async"),
+        ("study --transport mpi", "give --mpi"),
+        ("run --transport=mpi", "use mpirun"),
+        ("topology ring --byzantine 2,5", "'dmtl check --topology GRAPH --byzantine ...'"),
         ("report model --html page.html", "--html --out page"),
         ("predict model", "dmtl predict RUN new.csv"),
         ("predict model a.csv --data b.csv", "dmtl predict RUN new.csv"),
@@ -48,3 +51,9 @@ def test_the_short_help_names_asynchronous_ranks():
 def test_show_has_the_settings_before_the_theory():
     page = dmtl("show", "empirical-bayes").stdout
     assert page.index("dmtl run --algorithm") < page.index("\nsettings") < page.index("\nMessage")
+
+
+def test_samples_are_called_rows():
+    refusal = dmtl("run", "--data", "synthetic:samples=2000").stderr
+    assert "Did you mean 'rows'?" in refusal
+    assert "Try: dmtl run --data synthetic:rows=2000" in refusal

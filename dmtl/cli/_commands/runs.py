@@ -46,7 +46,9 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     gc.enable()
     read_settings = make_settings_reader(flags, quiet)
     if print_config:
-        return print_plan(read_settings())
+        from dmtl.runtime.mpi.world import detect_launcher
+
+        return 0 if detect_launcher().rank else print_plan(read_settings())
     is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
     return start_run(read_settings, quiet, flags.get("resume") or "", _suggest_mpi_command, is_forced)
 

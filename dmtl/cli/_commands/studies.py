@@ -11,7 +11,7 @@ from dmtl.cli.options import Sectioned, add_experiment_options
 __all__ = ["leaderboard", "reproduce", "study"]
 
 
-@click.command(cls=Sectioned, rare=("seed", "overwrite"))
+@click.command(cls=Sectioned)
 @click.argument("file", required=False, default="", metavar="[STUDY.toml]")
 @click.option(
     "--over", multiple=True, metavar="SETTING=A,B,..", help="Compare these values; attack=standard is a suite."
@@ -47,6 +47,10 @@ def study(**options: Any) -> int:
     from dmtl.cli.study import start_study
 
     return start_study(**options)
+
+
+for _option in study.params:  # A study chooses these itself, and says so if they are given.
+    vars(_option)["hidden"] = _option.name in ("name", "overwrite", "seed", "checkpoint_every", "trace")
 
 
 @click.command()
