@@ -24,6 +24,7 @@ __all__ = [
     "ConfigError",
     "DivergedError",
     "DmtlError",
+    "NeverStoredError",
     "ResultsError",
     "RevokedError",
     "TransportError",
@@ -174,6 +175,10 @@ class ResultsError(DmtlError, OSError):
     """
 
     exit_code = 5
+
+
+class NeverStoredError(ConfigError, ResultsError):
+    """A sound folder is asked for what its kind of run never stores. The request is wrong, so the exit code is 2."""
 
 
 SETTING_SYNONYMS = {

@@ -34,7 +34,7 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.files import read_text
-from dmtl.core.errors import ResultsError
+from dmtl.core.errors import NeverStoredError, ResultsError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
@@ -230,13 +230,15 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
             origin=origin
         )
     if not models_by_task:
-        reasons = files.describe_outdated_models() or files.describe_other_runs()
-        advice = "Give the folder of a run that has ended."
+        settings = {}
         with suppress(OSError, ValueError, RecursionError):
-            if "shift" in tomllib.loads(read_text(root / "config.toml")):
-                advice = "A run with --shift stores none, because new rows are not shifted. Run it without."
+            settings = tomllib.loads(read_text(root / "config.toml"))
+        if "shift" in settings:
+            raise NeverStoredError(f"{folder} has no trained models, since --shift stores none. Train without it.")
+        reasons = files.describe_outdated_models() or files.describe_other_runs()
         raise ResultsError(
-            f"{folder} has no trained models. {advice}" + "".join(f" Note that {reason}" for reason in reasons)
+            f"{folder} has no trained models. Give the folder of a run that has ended."
+            + "".join(f" Note that {reason}" for reason in reasons)
         )
     return models_by_task
 

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from dmtl import fit
+from dmtl import ResultsError, fit, load
 from dmtl.study.grid import _RESERVED_SETTINGS
 from tests.support.commands import Done, dmtl
 
@@ -90,11 +90,13 @@ def test_a_formula_without_a_grouping_term_takes_any_method():
 
 def test_a_finished_folder_is_not_called_unfinished():
     call(f"run --data sites.csv {COLUMNS} --shift noise --rounds 3 --out run")
-    assert "--shift stores none" in call("predict run sites.csv", 5).stderr
+    assert "--shift stores none" in call("predict run sites.csv", 2).stderr
+    with pytest.raises(ResultsError):
+        load("run").predict(pd.read_csv("sites.csv"))
     call(f"{FIT} {COLUMNS}")
     pd.read_csv("sites.csv")[:12].assign(site="new").to_csv("new.csv", index=False)
     call("fit new.csv --from model --out adapted")
-    assert "'dmtl summary' and 'dmtl predict' read it" in call("report adapted", 5).stderr
+    assert "'dmtl summary' and 'dmtl predict' read it" in call("report adapted", 2).stderr
     call("summary adapted")
     call("predict adapted new.csv")
 

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from dmtl._inputs.kinds import Kind
 from dmtl._inputs.text import add_nodes, escape_controls, join_first_items
 from dmtl.algorithms.wrappers._search_record import Search
-from dmtl.core.errors import ResultsError
+from dmtl.core.errors import NeverStoredError, ResultsError
 from dmtl.core.types import Vec
 from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.formats.host_files import Place
@@ -214,7 +214,7 @@ def read_run(path: str | Path) -> Run:
     run_files = open_run(folder)
     logs = append_continuations(folder, read_logs(run_files))
     if not logs and run_files.models:
-        raise ResultsError(f"{folder} has models, but no events to report. 'dmtl summary' and 'dmtl predict' read it.")
+        raise NeverStoredError(f"{folder} has models, but no events. 'dmtl summary' and 'dmtl predict' read it.")
     if not logs:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
     config = read_settings(folder)
