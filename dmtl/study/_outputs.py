@@ -280,7 +280,9 @@ def _complete_layout(grid: Grid, layout: Layout, has_several_metrics: bool) -> L
         ):
             return layout._replace(rows=rows, columns=columns)
     varied_settings.sort(key=lambda name: not (has_several_metrics and name == "data"))
-    rows = layout.rows or tuple((varied_settings or unused_settings or [*grid.over])[:1])
+    if grid.over and not (layout.rows or unused_settings):
+        raise ConfigError("--columns and --worst leave no setting of the study for the rows. Leave one of them out.")
+    rows = layout.rows or tuple((varied_settings or unused_settings)[:1])
     columns = layout.columns or next((name for name in varied_settings if name not in rows), "")
     return layout._replace(rows=rows, columns=columns)
 

@@ -130,6 +130,17 @@ def test_the_table_of_a_study_does_not_replace_its_plot():
     assert Path("alone.png").read_bytes() == Path("beside.png").read_bytes()
 
 
+def test_a_setting_that_is_named_once_is_not_said_to_be_named_twice():
+    call("study --over topology=ring,complete --seeds 1 --rounds 3 --jobs 1 --out study")
+    for option in ("--columns", "--worst"):
+        assert "no setting of the study for the rows" in call(f"report study {option} topology", 2).stderr
+
+
+def test_the_report_of_a_run_says_that_it_has_no_formats():
+    call("run --rounds 2 --out run")
+    assert "--format had no effect" in call("report run --format json").stderr
+
+
 def test_the_help_of_a_study_lacks_the_options_that_it_refuses():
     page = call("study --help-all").stdout
     assert [name for name in _RESERVED_SETTINGS if f"\n  --{name.replace('_', '-')} " in page] == ["out"]

@@ -184,7 +184,8 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
 
     if folder := next(filter(is_study, runs), None):
         raise ResultsError(f"{folder} is a study, which cannot be compared with other folders. Report it by itself.")
-    if unused_options := [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]:
+    unused_options = [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]
+    if unused_options := unused_options + ["--format"] * (study["form"] != "text"):
         print_notice(
             f"{' and '.join(unused_options)} had no effect, because these folders are runs and no study.", warning=True
         )
