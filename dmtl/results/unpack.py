@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
-from dmtl.core.errors import ResultsError
+from dmtl.core.errors import NeverStoredError, ResultsError
 from dmtl.formats._population_file import list_population_files, read_population_file
 from dmtl.results.files import open_run, read_logs
 from dmtl.results.folder import translate_write_errors
@@ -21,6 +21,8 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
     files = open_run(folder)
     logs = read_logs(files, with_outdated=True)
     paths = []
+    if not logs and files.models:
+        raise NeverStoredError(f"{folder} has no events to unpack. Its models are in its files rank-*.safetensors.")
     if not logs:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
     if missing_ranks := sorted(set(ranks) - set(logs)):

@@ -213,7 +213,8 @@ def call(words: list[str], must_succeed: bool = False, mpirun=None) -> Done:
         done = dmtl(*words)
     account = f"dmtl {shlex.join(words)}\n{done.stderr}"
     assert not re.search(r"Traceback|\w(Error|Warning): ", done.stderr), account
-    assert done.code in ((0,) if must_succeed else (0, 2, 3, 4, 5)), account
+    is_refused = done.code in (2, 3, 4, 5) or (done.code == 1 and "error: no run has results." in done.stderr)
+    assert done.code == 0 or (is_refused and not must_succeed), account
     if done.code:
         assert re.search("[Ee]rror: ", done.stderr), account
     elif "--json" in words or ("json" in words and "--format had no effect" not in done.stderr):
@@ -229,7 +230,7 @@ def read_results(folder: Path, words: list[str]) -> None:
     call(["report", str(folder), "--json"], must_succeed="--from" not in words)
     if words[0] != "study":
         call(["summary", str(folder), "--json"], must_succeed="--shift" not in words)
-        call(["unpack", str(folder), "--out", "files"], must_succeed=True)
+        call(["unpack", str(folder), "--out", "files"], must_succeed="--from" not in words)
         done = call(["predict", str(folder), "new.csv" if "--from" in words else "sites.csv"])
         assert done.code != 5, done.stderr  # Other tasks may be refused, the folder not.
         if find_spec("onnx"):

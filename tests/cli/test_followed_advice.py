@@ -97,6 +97,8 @@ def test_a_finished_folder_is_not_called_unfinished():
     pd.read_csv("sites.csv")[:12].assign(site="new").to_csv("new.csv", index=False)
     call("fit new.csv --from model --out adapted")
     assert "'dmtl summary' and 'dmtl predict' read it" in call("report adapted", 2).stderr
+    assert "rank-*.safetensors" in call("unpack adapted", 2).stderr
+    assert [*Path("adapted").glob("rank-*.safetensors")]
     call("summary adapted")
     call("predict adapted new.csv")
 

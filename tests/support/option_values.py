@@ -44,7 +44,7 @@ EXPERIMENT = {
     ),
     "--held-out": ("0.25",),
     "--shift": ("noise",),
-    "--stream": ("2", "--algorithm auto"),
+    "--stream": ("2 --step-size 0.02", "--algorithm auto"),
     "--algorithm": (
         *("pdmm", "auto", "local", "empirical-bayes", "laplacian:strength=auto", "hedged-stream"),
         "diffusion:momentum=0.5",
