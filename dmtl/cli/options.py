@@ -85,7 +85,8 @@ class Sectioned(click.Command):
             raise
         except click.BadParameter as error:
             if error.param and error.param.name == "transport" and {"mpi", "--transport=mpi"} & {*args}:
-                error.message += f" For MPI ranks, {'give --mpi' if '--mpi' in valid_flags else 'use mpirun'} instead."
+                advice = f"For MPI ranks, {'give --mpi' if '--mpi' in valid_flags else 'use mpirun'} instead."
+                raise click.BadParameter(f"{error.message} {advice}", ctx, error.param) from None
             raise
         if extra_words and not ctx.resilient_parsing:
             advice = ""
