@@ -22,7 +22,9 @@ see ``formats._population_file``.
 from __future__ import annotations
 
 import re
+import tomllib
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache, partial
 from math import prod
 from pathlib import Path
@@ -31,7 +33,8 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 import msgspec
 import numpy as np
 
-from dmtl.core.errors import ResultsError
+from dmtl._inputs.files import read_text
+from dmtl.core.errors import NeverStoredError, ResultsError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
@@ -227,6 +230,11 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
             origin=origin
         )
     if not models_by_task:
+        settings = {}
+        with suppress(OSError, ValueError, RecursionError):
+            settings = tomllib.loads(read_text(root / "config.toml"))
+        if "shift" in settings:
+            raise NeverStoredError(f"{folder} has no trained models, since --shift stores none. Train without it.")
         reasons = files.describe_outdated_models() or files.describe_other_runs()
         raise ResultsError(
             f"{folder} has no trained models. Give the folder of a run that has ended."

@@ -46,7 +46,9 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     gc.enable()
     read_settings = make_settings_reader(flags, quiet)
     if print_config:
-        return print_plan(read_settings())
+        from dmtl.runtime.mpi.world import detect_launcher
+
+        return 0 if detect_launcher().rank else print_plan(read_settings())
     is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
     return start_run(read_settings, quiet, flags.get("resume") or "", _suggest_mpi_command, is_forced)
 
@@ -190,7 +192,8 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
 
     if folder := next(filter(is_study, runs), None):
         raise ResultsError(f"{folder} is a study, which cannot be compared with other folders. Report it by itself.")
-    if unused_options := [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]:
+    unused_options = [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]
+    if unused_options := unused_options + ["--format"] * (study["form"] != "text"):
         print_notice(
             f"{' and '.join(unused_options)} had no effect, because these folders are runs and no study.", warning=True
         )
