@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import threading
 import traceback
 import warnings
 from collections import deque
@@ -14,7 +15,6 @@ from functools import partial
 from multiprocessing import Pipe, current_process, get_context, parent_process
 from multiprocessing.connection import Connection, wait
 from random import Random
-from threading import Thread
 from time import monotonic, perf_counter, sleep
 from typing import Any
 
@@ -175,7 +175,7 @@ def _wait_for_endings(workers: list[_Worker]) -> None:
 def _serve(connection: Connection, user_value: str | None) -> None:
     """Answer each run with its result or its error, and the peak memory. The first answer says that it has started."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
-    Thread(target=_end_with_parent, daemon=True).start()
+    threading.Thread(target=_end_with_parent, daemon=True).start()
     current_process().daemon = False  # The user's code may start processes too.
     _restore_variable(user_value)  # It may also start scripts that import the files beside them.
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
@@ -191,6 +191,8 @@ def _serve(connection: Connection, user_value: str | None) -> None:
             except Exception as error:
                 error.add_note(f"In a worker process: {traceback.format_exc()}")
                 outcome = error
+    # As at a program's end, this ends idle pools such as joblib's. Otherwise multiprocessing would first await them.
+    vars(threading)["_shutdown"]()
 
 
 def _end_with_parent() -> None:

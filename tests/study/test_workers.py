@@ -2,8 +2,9 @@
 
 import os
 import sys
+from concurrent.futures import ProcessPoolExecutor
 from importlib import import_module
-from multiprocessing import active_children
+from multiprocessing import active_children, get_context
 from pathlib import Path
 from threading import Thread, main_thread
 from time import sleep
@@ -13,6 +14,8 @@ import pytest
 from dmtl.study import _workers
 from dmtl.study._workers import compute_runs, estimate_cost
 from tests.support.commands import dmtl
+
+POOLS = []
 
 
 def start_writer(key, settings):
@@ -40,6 +43,16 @@ def test_an_endless_thread_does_not_keep_a_study_from_ending(tmp_path, monkeypat
     assert [*compute_runs({"a": {"seconds": 3600, "file": str(tmp_path / "a")}}, 2, start_writer)] == ["a"]
     assert "a worker of the study is killed" in caplog.text
     assert set(active_children()) <= others
+
+
+def keep_pool(key, settings):
+    POOLS.append(ProcessPoolExecutor(1, get_context("fork")))
+    return POOLS[-1].submit(str, key).result()
+
+
+def test_an_idle_pool_of_the_user_does_not_keep_its_worker_waiting(caplog):
+    assert [*compute_runs({"a": {}}, 2, keep_pool)] == ["a"]
+    assert not caplog.text
 
 
 def test_workers_search_the_path_of_their_parent_and_not_the_working_folder(tmp_path, monkeypatch):
