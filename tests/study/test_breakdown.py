@@ -200,6 +200,16 @@ def test_the_breakdown_scores_all_honest_ranks_against_themselves():
     assert chart.records[1]["spread"] == pytest.approx(4.303 * 0.609 / 3**0.5, rel=1e-3)
 
 
+def test_a_single_screen_is_one_line_although_its_budget_follows_the_count():
+    grid, results = make_sweep(ruin_rank_9, screens=("a",))
+    results = [run._replace(setup={"screen": f"nnm:f={run.settings['byzantine']}+krum:f=1,m=2"}) for run in results]
+    assert {record["line"] for record in make_chart("breakdown", Sweep(grid, results, Layout(()))).records} == {"a"}
+    grid = grid._replace(over={"byzantine": grid.over["byzantine"]})
+    results = [run._replace(settings={"byzantine": run.settings["byzantine"]}) for run in results]
+    records = make_chart("breakdown", Sweep(grid, results, Layout(()))).records
+    assert [record["line"] for record in records] == ["nnm+krum:m=2"] * 3
+
+
 def keep_own(rows):
     return rows[0]
 

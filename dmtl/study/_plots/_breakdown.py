@@ -5,6 +5,7 @@ Unlike the table, it scores all honest ranks of each run, and compares them with
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 
 _BREAKING_RISE = 0.1
 """The rise of a rate that breaks a screen. Any other error must double."""
+_BUDGET = re.compile(r"[:,][bf]=\d+(?=\+|$)|(?<=[:,])[bf]=\d+,")
+"""A screen's budget, which may follow the count of attackers along one line."""
 _KEY = "Means over all honest ranks, with 95 % intervals over seeds. A line is solid as far as its screen tolerates."
 
 
@@ -57,8 +60,9 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     line_settings = [name for name in layout.rows or METHOD_SETTINGS if name in varied and name != "byzantine"]
     panel_settings = [name for name in varied if name not in (*line_settings, *THREAT_SETTINGS)]
     panels = defaultdict[str, dict[str, list[Result]]](lambda: defaultdict(list))
+    screen = _BUDGET.sub("", max((run.setup.get("screen", "") for run in sweep.results), default="")) or "no screen"
     for run in (run for run in sweep.results if not run.failed):
-        line = ", ".join(map(run.settings.__getitem__, line_settings)) or run.setup.get("screen") or "no screen"
+        line = ", ".join(map(run.settings.__getitem__, line_settings)) or run.settings.get("screen", screen)
         panels[", ".join(f"{name} {run.settings[name]}" for name in panel_settings)][line].append(run)
     if not panels:
         raise ConfigError("the figure breakdown would be empty, because no run with these settings has results.")
