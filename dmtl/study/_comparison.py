@@ -56,6 +56,7 @@ __all__ = [
     "describe_capacity",
     "describe_differences",
     "drop_common_settings",
+    "get_capacity",
     "has_own_code",
     "list_replacements",
     "name_affected_cells",
@@ -81,6 +82,8 @@ _RUN_OWNER = ""
 _ATTACKERS = "byzantine the Byzantine ranks"
 _TRAINING = "training"
 _REPLACED = "replaced"
+_CAPACITY = "capacity "
+"""The start of an owner that ends with the screen's capacity. It has no settings, which 0.21.0 would compare."""
 """The owner under which an outline has a sentence for each stated setting that the planner has overruled."""
 _ABSENT = "none"
 _IGNORED_SETTINGS = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
@@ -158,7 +161,8 @@ def outline_run(
     calls = {rank: end["screen"] for rank, end in (ends or {}).items() if "screen" in end}
     calls = calls or {node.view.rank: node.rule.summarise_calls() for node in nodes}
     honest_calls = [summary for rank, summary in calls.items() if rank not in plan.byzantine]
-    outline[SCREENING] = _outline_screening(plan, nodes[0], honest_calls) | {"capacity": describe_capacity(plan)}
+    outline[SCREENING] = _outline_screening(plan, nodes[0], honest_calls)
+    outline[_CAPACITY + describe_capacity(plan)] = {}
     if replacements := {
         decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
     }:
@@ -209,6 +213,11 @@ def describe_capacity(plan: Plan) -> str:
     rule = (lambda neighbours: neighbours // 2) if plan.screen._follows_steps else None
     capacity = find_worst_case_capacity(plan.topology, plan.screen, plan.changing, rule)
     return "any" if capacity is None else str(capacity)
+
+
+def get_capacity(outline: Outline) -> str:
+    """Return the capacity that a run has recorded, or an empty string."""
+    return next((owner.removeprefix(_CAPACITY) for owner in outline if owner.startswith(_CAPACITY)), "")
 
 
 def has_own_code(outline: Outline, key: str) -> bool:
@@ -343,14 +352,14 @@ def _has_more_copies(run: Planned, rival: Planned) -> bool:
     return any(
         int(copies) > int(rival_copies.get(case, rival_copies.get("any", copies)))
         for case, copies in run.taken.get(SCREENING, {}).items()
-        if case not in ("trust", "capacity")
+        if case != "trust"
     )
 
 
 def _has_counted_attackers(outline: Outline) -> bool:
     """Return whether release 0.21.0 has recorded the messages that rushing attackers lack on perfect links."""
     attack = outline.get(_ATTACKERS, {}).get("attack", "")
-    if "capacity" in outline.get(SCREENING, ()) or attack not in BUILTIN["attack"] or _has_faulty_links(outline):
+    if get_capacity(outline) or attack not in BUILTIN["attack"] or _has_faulty_links(outline):
         return False
     return bool(getattr(find_component("attack", attack), "rushing", False))
 

@@ -34,7 +34,7 @@ def make_sweep(find_error, counts=(0, 2, 6), screens=("a", "b"), metric="test_rm
         errors = {rank: find_error(screen, count, rank) for rank in range(SIZE - count)}
         ranks = {rank: {metric: error * (1 + seed / 100)} for rank, error in errors.items() if error is not None}
         baseline = {rank: {metric: alone} for rank in errors if alone}
-        taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {"capacity": "2"}}
+        taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {}, "capacity 2": {}}
         result = Result({"screen": screen, "byzantine": str(count)}, seed, ranks, baseline, count / SIZE * bool(ranks))
         tasks = tuple((rank, "") for rank in range(SIZE))
         results.append(result._replace(tasks=tasks, taken=taken, **fields))
@@ -230,7 +230,7 @@ def test_the_breakdown_runs_a_study_s_code_only_with_consent(tmp_path):
     shutil.copytree(tmp_path / "first", tmp_path / "other")
     shutil.copy(tmp_path / "own.py", tmp_path / "new.py")
     for path in (tmp_path / "other").glob("*.json*"):
-        path.write_text(re.sub(r',? ?"capacity": "[^"]*"', "", path.read_text()).replace("own.py", "new.py"))
+        path.write_text(re.sub(r', ?"capacity [^"]*": ?{}', "", path.read_text()).replace("own.py", "new.py"))
     for folder, flags, text in (
         ("first", [], "not stated"),
         ("other", [], "--trust-code"),
@@ -246,8 +246,9 @@ def test_perfect_links_lack_no_messages_even_in_a_study_of_0_21_0(tmp_path):
     over = {"byzantine": [0, 2], "screen": ["median", "trimmed-mean"]}
     dmtl.run_study(over, seeds=1, attack="alie", out=tmp_path, **SMALL)
     records = [*map(json.loads, (tmp_path / "runs.jsonl").read_text().splitlines())]
-    assert all(record["taken"][SCREENING].keys() == {"capacity"} for record in records)
+    assert not any(record["taken"][SCREENING] for record in records)  # Release 0.21.0 reads all entries as counts.
     for record in records:
+        record["taken"] = {owner: part for owner, part in record["taken"].items() if not owner.startswith("capacity")}
         record["taken"][SCREENING] = {"5/5/4": "1" if "screen median" in record["taken"] else "0"}
     attacked_runs = [record for record in records if any(row["byzantine"] for row in record["rows"])]
     for record in (record for record in records if record not in attacked_runs):
