@@ -212,7 +212,7 @@ def describe_capacity(plan: Plan) -> str:
     # A screen that follows the rank's steps bounds a local majority, but has no guarantee under it.
     rule = (lambda neighbours: neighbours // 2) if plan.screen._follows_steps else None
     capacity = find_worst_case_capacity(plan.topology, plan.screen, plan.changing, rule)
-    return "any" if capacity is None else str(capacity)
+    return "any" if capacity is None else str(max(int(capacity), 0))
 
 
 def get_capacity(outline: Outline) -> str:

@@ -11,7 +11,9 @@ from click.testing import CliRunner
 
 import dmtl
 from dmtl.cli.main import cli
-from dmtl.study._comparison import SCREENING, name_affected_cells
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.study._comparison import SCREENING, describe_capacity, name_affected_cells
 from dmtl.study._figures import compose_caption, make_figure
 from dmtl.study._outputs import make_table
 from dmtl.study._plots._charts import Sweep, make_chart
@@ -222,6 +224,17 @@ def test_python_draws_the_worst_attack_on_any_screen():
     assert points["tolerates"].tolist() == ["1", "2", "any", "not stated"]
     assert points[["worst_attack", "broken"]].to_numpy()[0].tolist() == ["gaussian:100", 1]
     assert study.plot(kind="breakdown").axes[0].get_xlabel() == "Byzantine ranks"
+
+
+@pytest.mark.parametrize(("formula", "text"), [(lambda links: links / 2, "2"), (lambda links: links - 7, "0")])
+def test_the_capacity_of_a_user_s_screen_is_a_count(formula, text):
+    class Own(dmtl.Screen):
+        capacity = staticmethod(formula)
+
+        def __call__(self, rows, weights, memory, task, view):
+            return rows[0]
+
+    assert describe_capacity(plan_for_runner(parse_config(SMALL | {"screen": Own(), "force": True}))) == text
 
 
 def test_the_breakdown_runs_a_study_s_code_only_with_consent(tmp_path):
