@@ -179,6 +179,7 @@ def test_a_range_must_rise_and_be_short(text):
     [
         ("test_rmse", (1, 1.9, 2.1), {}, "a 2 broke at 6 6"),
         ("test_rmse", (1, 1.9, 1.9), {}, "a 2 withstood these attacks up to 6 -"),
+        ("test_rmse", (1, 1.9, 2.1), {"alone": 0}, "a 2 broke at 6"),
         ("test_rmse", (1, None, 1), {}, "a 2 broke at 2 2"),
         ("test_rmse", (1, 1, 1), {"powerless": True}, "a 2 no attack acted -"),
         ("test_error", (0.01, 0.1, 0.12), {}, "a 2 broke at 6 -"),
@@ -190,6 +191,7 @@ def test_the_breakdown_states_where_a_screen_broke(metric, errors, fields, row):
     sweep = make_sweep(lambda screen, count, rank: by_count[count], (6, 0, 2), metric=metric, **fields)
     chart = make_chart("breakdown", Sweep(*sweep, Layout((), metric=metric)))
     assert chart.text.splitlines()[2].split() == row.split()
+    assert ("whether or not by chance" in chart.caption) == (fields.get("alone") != 0)
 
 
 def test_the_breakdown_scores_all_honest_ranks_against_themselves():

@@ -85,6 +85,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
             capacity = _find_capacity(sweep, line_runs, counts, doubts)
             rows.append([escape_controls(line), capacity, *_judge_line(points, line_runs)])
             records += [{"panel": panel, "line": line, "metric": name, "tolerates": capacity} | row for row in points]
+        rows = [row if any(run.alone for run in runs) else row[:-1] for row in rows]
         tables.append(f"{escape_controls(panel)}\n{format_aligned_rows(rows)}".lstrip("\n"))
         axes.set(xlabel="Byzantine ranks", ylabel=escape_label(f"{name}, worst attack"))
         _draw_panel(axes, [record for record in records if record["panel"] == panel], records, grid.has_baseline)
@@ -117,6 +118,7 @@ def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str
         "open budget follows the count, and the largest is taken.",
         f"broke: under the worst attack a run diverged, or the mean {criterion} over all honest ranks, compared with "
         f"the same ranks without attack{', or else alone, or else with fewest attackers' * (not has_references)}.",
+        *["loses to alone: its mean is higher, whether or not by chance."] * any(run.alone for run in results),
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
         *[f"A screen may break earlier, since runs have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
