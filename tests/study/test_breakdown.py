@@ -194,6 +194,15 @@ def test_the_breakdown_states_where_a_screen_broke(metric, errors, fields, row):
     assert ("whether or not by chance" in chart.caption) == (fields.get("alone") != 0)
 
 
+def test_a_metric_that_only_attacked_runs_have_gets_no_verdict():
+    grid, results = make_sweep(lambda *_: 0.9, counts=(0, 2), metric="backdoor_success", alone=0)
+    clean = {rank: {"test_error": 0.1} for rank in range(SIZE)}
+    results = [run._replace(ranks=run.ranks if run.share else clean, alone=clean) for run in results]
+    chart = make_chart("breakdown", Sweep(grid, results, Layout((), metric="backdoor_success")))
+    assert " ".join(chart.text.splitlines()[2].split()) == "a 2 not judged: no value without attack"
+    assert "loses" not in chart.text
+
+
 def test_the_breakdown_scores_all_honest_ranks_against_themselves():
     def find_error(screen, count, rank):
         return 100 if rank == 0 else ruin_rank_9(screen, count, rank)

@@ -85,12 +85,12 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
             capacity = _find_capacity(sweep, line_runs, counts, doubts)
             rows.append([escape_controls(line), capacity, *_judge_line(points, line_runs)])
             records += [{"panel": panel, "line": line, "metric": name, "tolerates": capacity} | row for row in points]
-        rows = [row if any(run.alone for run in runs) else row[:-1] for row in rows]
+        rows = [row if _has_baseline(records) else row[:-1] for row in rows]
         tables.append(f"{escape_controls(panel)}\n{format_aligned_rows(rows)}".lstrip("\n"))
         axes.set(xlabel="Byzantine ranks", ylabel=escape_label(f"{name}, worst attack"))
         _draw_panel(axes, [record for record in records if record["panel"] == panel], records, grid.has_baseline)
     canvas.add_legend(figure)
-    notes = _list_notes(sweep, " or ".join(criteria), doubts)
+    notes = _list_notes(sweep, records, " or ".join(criteria), doubts)
     text = "".join(f"{wrap_to_terminal(escape_controls(note), '  ')}\n" for note in notes)
     return Chart(figure, records, " ".join([_KEY, *notes]), "\n\n".join([*tables, text]))
 
@@ -101,10 +101,16 @@ def _judge_line(points: Records, runs: Sequence[Result]) -> tuple[str, str]:
     outcome = "no attack acted"
     if points and any(run.share and not run.powerless for run in runs):
         outcome = f"withstood these attacks up to {points[-1]['byzantine']}"
+    if any(np.isnan(point["reference"]) for point in points):
+        outcome = "not judged: no value without attack"
     return next((f"broke at {point['byzantine']}" for point in points if point["broken"]), outcome), loss
 
 
-def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str]:
+def _has_baseline(records: Records) -> bool:
+    return not all(np.isnan(record["alone"]) for record in records)
+
+
+def _list_notes(sweep: Sweep, records: Records, criterion: str, doubts: Sequence[str]) -> list[str]:
     """Return the meanings of the table's columns, the reasons for doubt, and the setup."""
     grid, results, layout, _ = sweep
     attacks = dict.fromkeys(run.settings["attack"] for run in results if "attack" in run.settings)
@@ -118,7 +124,7 @@ def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str
         "open budget follows the count, and the largest is taken.",
         f"broke: under the worst attack a run diverged, or the mean {criterion} over all honest ranks, compared with "
         f"the same ranks without attack{', or else alone, or else with fewest attackers' * (not has_references)}.",
-        *["loses to alone: its mean is higher, whether or not by chance."] * any(run.alone for run in results),
+        *["loses to alone: its mean is higher, whether or not by chance."] * _has_baseline(records),
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
         *[f"A screen may break earlier, since runs have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
