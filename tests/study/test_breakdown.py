@@ -221,6 +221,8 @@ def test_a_single_screen_is_one_line_although_its_budget_follows_the_count():
     results = [run._replace(settings={"byzantine": run.settings["byzantine"]}) for run in results]
     records = make_chart("breakdown", Sweep(grid, results, Layout(()))).records
     assert [record["line"] for record in records] == ["nnm+krum:m=2"] * 3
+    results = [run._replace(setup={"algorithm": "auto"}) for run in results]  # It has a screen of its own.
+    assert make_chart("breakdown", Sweep(grid, results, Layout(()))).records[0]["line"] == "default"
 
 
 def keep_own(rows):

@@ -60,7 +60,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     line_settings = [name for name in layout.rows or METHOD_SETTINGS if name in varied and name != "byzantine"]
     panel_settings = [name for name in varied if name not in (*line_settings, *THREAT_SETTINGS)]
     panels = defaultdict[str, dict[str, list[Result]]](lambda: defaultdict(list))
-    screen = _BUDGET.sub("", max((run.setup.get("screen", "") for run in sweep.results), default="")) or "no screen"
+    screen = _BUDGET.sub("", max((run.setup.get("screen", "") for run in sweep.results), default="")) or "default"
     for run in (run for run in sweep.results if not run.failed):
         line = ", ".join(map(run.settings.__getitem__, line_settings)) or run.settings.get("screen", screen)
         panels[", ".join(f"{name} {run.settings[name]}" for name in panel_settings)][line].append(run)
