@@ -11,7 +11,9 @@ from click.testing import CliRunner
 
 import dmtl
 from dmtl.cli.main import cli
-from dmtl.study._comparison import SCREENING, name_affected_cells
+from dmtl.experiment.config import parse_config
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.study._comparison import SCREENING, describe_capacity, name_affected_cells
 from dmtl.study._figures import compose_caption, make_figure
 from dmtl.study._outputs import make_table
 from dmtl.study._plots._charts import Sweep, make_chart
@@ -34,7 +36,7 @@ def make_sweep(find_error, counts=(0, 2, 6), screens=("a", "b"), metric="test_rm
         errors = {rank: find_error(screen, count, rank) for rank in range(SIZE - count)}
         ranks = {rank: {metric: error * (1 + seed / 100)} for rank, error in errors.items() if error is not None}
         baseline = {rank: {metric: alone} for rank in errors if alone}
-        taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {"capacity": "2"}}
+        taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {}, "capacity 2": {}}
         result = Result({"screen": screen, "byzantine": str(count)}, seed, ranks, baseline, count / SIZE * bool(ranks))
         tasks = tuple((rank, "") for rank in range(SIZE))
         results.append(result._replace(tasks=tasks, taken=taken, **fields))
@@ -177,6 +179,7 @@ def test_a_range_must_rise_and_be_short(text):
     [
         ("test_rmse", (1, 1.9, 2.1), {}, "a 2 broke at 6 6"),
         ("test_rmse", (1, 1.9, 1.9), {}, "a 2 withstood these attacks up to 6 -"),
+        ("test_rmse", (1, 1.9, 2.1), {"alone": 0}, "a 2 broke at 6"),
         ("test_rmse", (1, None, 1), {}, "a 2 broke at 2 2"),
         ("test_rmse", (1, 1, 1), {"powerless": True}, "a 2 no attack acted -"),
         ("test_error", (0.01, 0.1, 0.12), {}, "a 2 broke at 6 -"),
@@ -188,6 +191,16 @@ def test_the_breakdown_states_where_a_screen_broke(metric, errors, fields, row):
     sweep = make_sweep(lambda screen, count, rank: by_count[count], (6, 0, 2), metric=metric, **fields)
     chart = make_chart("breakdown", Sweep(*sweep, Layout((), metric=metric)))
     assert chart.text.splitlines()[2].split() == row.split()
+    assert ("whether or not by chance" in chart.caption) == (fields.get("alone") != 0)
+
+
+def test_a_metric_that_only_attacked_runs_have_gets_no_verdict():
+    grid, results = make_sweep(lambda *_: 0.9, counts=(0, 2), metric="backdoor_success", alone=0)
+    clean = {rank: {"test_error": 0.1} for rank in range(SIZE)}
+    results = [run._replace(ranks=run.ranks if run.share else clean, alone=clean) for run in results]
+    chart = make_chart("breakdown", Sweep(grid, results, Layout((), metric="backdoor_success")))
+    assert " ".join(chart.text.splitlines()[2].split()) == "a 2 not judged: no value without attack"
+    assert "loses" not in chart.text
 
 
 def test_the_breakdown_scores_all_honest_ranks_against_themselves():
@@ -198,6 +211,18 @@ def test_the_breakdown_scores_all_honest_ranks_against_themselves():
     assert [record["broken"] for record in chart.records] == [0, 1, 0, 0, 0, 0]
     assert chart.records[1]["mean"] == pytest.approx(1.01 * 60.9)
     assert chart.records[1]["spread"] == pytest.approx(4.303 * 0.609 / 3**0.5, rel=1e-3)
+
+
+def test_a_single_screen_is_one_line_although_its_budget_follows_the_count():
+    grid, results = make_sweep(ruin_rank_9, screens=("a",))
+    results = [run._replace(setup={"screen": f"nnm:f={run.settings['byzantine']}+krum:f=1,m=2"}) for run in results]
+    assert {record["line"] for record in make_chart("breakdown", Sweep(grid, results, Layout(()))).records} == {"a"}
+    grid = grid._replace(over={"byzantine": grid.over["byzantine"]})
+    results = [run._replace(settings={"byzantine": run.settings["byzantine"]}) for run in results]
+    records = make_chart("breakdown", Sweep(grid, results, Layout(()))).records
+    assert [record["line"] for record in records] == ["nnm+krum:m=2"] * 3
+    results = [run._replace(setup={"algorithm": "auto"}) for run in results]  # It has a screen of its own.
+    assert make_chart("breakdown", Sweep(grid, results, Layout(()))).records[0]["line"] == "default"
 
 
 def keep_own(rows):
@@ -214,13 +239,24 @@ def test_python_draws_the_worst_attack_on_any_screen():
     assert study.plot(kind="breakdown").axes[0].get_xlabel() == "Byzantine ranks"
 
 
+@pytest.mark.parametrize(("formula", "text"), [(lambda links: links / 2, "2"), (lambda links: links - 7, "0")])
+def test_the_capacity_of_a_user_s_screen_is_a_count(formula, text):
+    class Own(dmtl.Screen):
+        capacity = staticmethod(formula)
+
+        def __call__(self, rows, weights, memory, task, view):
+            return rows[0]
+
+    assert describe_capacity(plan_for_runner(parse_config(SMALL | {"screen": Own(), "force": True}))) == text
+
+
 def test_the_breakdown_runs_a_study_s_code_only_with_consent(tmp_path):
     (tmp_path / "own.py").write_text("def keep(rows):\n    return rows[0]\n")
     dmtl.run_study({"byzantine": [1]}, seeds=1, screen=f"{tmp_path}/own.py:keep", out=tmp_path / "first", **SMALL)
     shutil.copytree(tmp_path / "first", tmp_path / "other")
     shutil.copy(tmp_path / "own.py", tmp_path / "new.py")
     for path in (tmp_path / "other").glob("*.json*"):
-        path.write_text(re.sub(r',? ?"capacity": "[^"]*"', "", path.read_text()).replace("own.py", "new.py"))
+        path.write_text(re.sub(r', ?"capacity [^"]*": ?{}', "", path.read_text()).replace("own.py", "new.py"))
     for folder, flags, text in (
         ("first", [], "not stated"),
         ("other", [], "--trust-code"),
@@ -236,8 +272,9 @@ def test_perfect_links_lack_no_messages_even_in_a_study_of_0_21_0(tmp_path):
     over = {"byzantine": [0, 2], "screen": ["median", "trimmed-mean"]}
     dmtl.run_study(over, seeds=1, attack="alie", out=tmp_path, **SMALL)
     records = [*map(json.loads, (tmp_path / "runs.jsonl").read_text().splitlines())]
-    assert all(record["taken"][SCREENING].keys() == {"capacity"} for record in records)
+    assert not any(record["taken"][SCREENING] for record in records)  # Release 0.21.0 reads all entries as counts.
     for record in records:
+        record["taken"] = {owner: part for owner, part in record["taken"].items() if not owner.startswith("capacity")}
         record["taken"][SCREENING] = {"5/5/4": "1" if "screen median" in record["taken"] else "0"}
     attacked_runs = [record for record in records if any(row["byzantine"] for row in record["rows"])]
     for record in (record for record in records if record not in attacked_runs):

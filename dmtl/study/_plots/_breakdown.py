@@ -5,6 +5,7 @@ Unlike the table, it scores all honest ranks of each run, and compares them with
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
@@ -25,7 +26,7 @@ from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
-from dmtl.study._comparison import SCREENING, describe_capacity
+from dmtl.study._comparison import describe_capacity, get_capacity
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
 from dmtl.study._results import COST_METRICS, GRID_FILE, Result
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 
 _BREAKING_RISE = 0.1
 """The rise of a rate that breaks a screen. Any other error must double."""
+_BUDGET = re.compile(r"[:,][bf]=\d+(?=\+|$)|(?<=[:,])[bf]=\d+,")
+"""A screen's budget, which may follow the count of attackers along one line."""
 _KEY = "Means over all honest ranks, with 95 % intervals over seeds. A line is solid as far as its screen tolerates."
 
 
@@ -57,8 +60,9 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     line_settings = [name for name in layout.rows or METHOD_SETTINGS if name in varied and name != "byzantine"]
     panel_settings = [name for name in varied if name not in (*line_settings, *THREAT_SETTINGS)]
     panels = defaultdict[str, dict[str, list[Result]]](lambda: defaultdict(list))
+    screen = _BUDGET.sub("", max((run.setup.get("screen", "") for run in sweep.results), default="")) or "default"
     for run in (run for run in sweep.results if not run.failed):
-        line = ", ".join(map(run.settings.__getitem__, line_settings)) or run.setup.get("screen") or "no screen"
+        line = ", ".join(map(run.settings.__getitem__, line_settings)) or run.settings.get("screen", screen)
         panels[", ".join(f"{name} {run.settings[name]}" for name in panel_settings)][line].append(run)
     if not panels:
         raise ConfigError("the figure breakdown would be empty, because no run with these settings has results.")
@@ -81,11 +85,12 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
             capacity = _find_capacity(sweep, line_runs, counts, doubts)
             rows.append([escape_controls(line), capacity, *_judge_line(points, line_runs)])
             records += [{"panel": panel, "line": line, "metric": name, "tolerates": capacity} | row for row in points]
+        rows = [row if _has_baseline(records) else row[:-1] for row in rows]
         tables.append(f"{escape_controls(panel)}\n{format_aligned_rows(rows)}".lstrip("\n"))
         axes.set(xlabel="Byzantine ranks", ylabel=escape_label(f"{name}, worst attack"))
         _draw_panel(axes, [record for record in records if record["panel"] == panel], records, grid.has_baseline)
     canvas.add_legend(figure)
-    notes = _list_notes(sweep, " or ".join(criteria), doubts)
+    notes = _list_notes(sweep, records, " or ".join(criteria), doubts)
     text = "".join(f"{wrap_to_terminal(escape_controls(note), '  ')}\n" for note in notes)
     return Chart(figure, records, " ".join([_KEY, *notes]), "\n\n".join([*tables, text]))
 
@@ -96,10 +101,16 @@ def _judge_line(points: Records, runs: Sequence[Result]) -> tuple[str, str]:
     outcome = "no attack acted"
     if points and any(run.share and not run.powerless for run in runs):
         outcome = f"withstood these attacks up to {points[-1]['byzantine']}"
+    if any(np.isnan(point["reference"]) for point in points):
+        outcome = "not judged: no value without attack"
     return next((f"broke at {point['byzantine']}" for point in points if point["broken"]), outcome), loss
 
 
-def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str]:
+def _has_baseline(records: Records) -> bool:
+    return not all(np.isnan(record["alone"]) for record in records)
+
+
+def _list_notes(sweep: Sweep, records: Records, criterion: str, doubts: Sequence[str]) -> list[str]:
     """Return the meanings of the table's columns, the reasons for doubt, and the setup."""
     grid, results, layout, _ = sweep
     attacks = dict.fromkeys(run.settings["attack"] for run in results if "attack" in run.settings)
@@ -113,6 +124,7 @@ def _list_notes(sweep: Sweep, criterion: str, doubts: Sequence[str]) -> list[str
         "open budget follows the count, and the largest is taken.",
         f"broke: under the worst attack a run diverged, or the mean {criterion} over all honest ranks, compared with "
         f"the same ranks without attack{', or else alone, or else with fewest attackers' * (not has_references)}.",
+        *["loses to alone: its mean is higher, whether or not by chance."] * _has_baseline(records),
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
         *[f"A screen may break earlier, since runs have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
@@ -171,16 +183,12 @@ def _measure_points(runs: Sequence[Result], counts: Sequence[int], metric: str) 
 
 def _find_capacity(sweep: Sweep, runs: Sequence[Result], counts: Sequence[int], doubts: list[str]) -> str:
     """Return what the screen of the runs with most attackers tolerates on all seeds. Failures go to ``doubts``."""
-    stored = {
-        (run.seed, run.setup.get("screen")): run.taken[SCREENING].get("capacity")
-        for run in runs
-        if SCREENING in run.taken
-    }
+    stored = {(run.seed, run.setup.get("screen")): get_capacity(run.taken) for run in runs if run.taken}
     admit = partial(admit_stored_code, settings_file=(sweep.folder or Path()) / GRID_FILE)
     capacities = set()
     for run in {run.seed: run for run, count in zip(runs, counts, strict=True) if count == max(counts)}.values():
         try:  # A run that has diverged has stored none, nor has one of a release up to 0.21.0.
-            if not (capacity := stored.get((run.seed, run.setup.get("screen")))):
+            if not (capacity := get_capacity(run.taken) or stored.get((run.seed, run.setup.get("screen")))):
                 if run.key not in sweep.grid.settings:
                     raise ConfigError("the study lacks its settings. Start it again.")
                 with guard_imports(admit) if sweep.folder else nullcontext():
