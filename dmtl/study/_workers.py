@@ -192,7 +192,7 @@ def _serve(connection: Connection, user_value: str | None) -> None:
                 error.add_note(f"In a worker process: {traceback.format_exc()}")
                 outcome = error
     # As at a program's end, this ends idle pools such as joblib's. Otherwise multiprocessing would first await them.
-    vars(threading)["_shutdown"]()
+    threading._shutdown()  # type: ignore[attr-defined]  # Python has no public name for it.
 
 
 def _end_with_parent() -> None:
