@@ -176,7 +176,7 @@ def fit_own_tasks(
         ]
     # Where few summaries have arrived, the Byzantine ranks that dropped the others may have sent too many of them.
     is_cut_off = arrived_share < MIN_ARRIVED_SHARE
-    return find_posteriors(rows, [task.ridge for task in tasks], priors, tasks[0].design, is_cut_off)
+    return find_posteriors(rows, [task.ridge for task in tasks], priors, tasks[0].design, is_cut_off, is_last)
 
 
 def make_class_map(design: Design) -> Mat:

@@ -16,11 +16,12 @@ from typing import cast
 import numpy as np
 
 from dmtl._mixed._span import RowSpan
+from dmtl._mixed._wider_priors import fit_wider_priors
 from dmtl._mixed.alone import Alone, stack_alone_models
 from dmtl._mixed.common_slopes import compute_common_slope_moves
 from dmtl._mixed.evidence import measure_support, weigh_candidates
 from dmtl._mixed.fit import WIDTHS, Prior
-from dmtl._mixed.likelihoods import expand_loss
+from dmtl._mixed.likelihoods import expand_loss, make_class_contrasts
 from dmtl._mixed.limits import measure_extrapolation, measure_reliability, shorten_moves
 from dmtl._mixed.own_least_squares import NOISE_STEPS, fit_alone_candidate, fit_cooperative_candidate
 from dmtl._mixed.own_model import OwnModel, fit_alone_by_laplace, fit_cooperative_by_laplace, moderate_confidence
@@ -39,11 +40,17 @@ Rows = PseudoRows | Observations
 
 
 def find_posteriors(
-    rows: Sequence[Rows], alone: Sequence[Alone], priors: Sequence[Prior], design: Design, is_cut_off: bool
+    rows: Sequence[Rows],
+    alone: Sequence[Alone],
+    priors: Sequence[Prior],
+    design: Design,
+    is_cut_off: bool,
+    is_last: bool,
 ) -> list[OwnModel]:
     """Return the posterior of each task. The ``priors`` come from one fit.
 
-    ``is_cut_off`` says that too few summaries have arrived for any majority to be trusted.
+    ``is_cut_off`` says that too few summaries have arrived for any majority to be trusted, and ``is_last`` that no
+    further summary will be made of the posteriors.
     """
     indices_by_length = defaultdict[int, list[int]](list)
     for index, task_item in enumerate(rows):
@@ -58,7 +65,8 @@ def find_posteriors(
             [priors[task] for task in batch],
         )
         with suppress(np.linalg.LinAlgError):
-            for index, task_item in zip(batch, _fit_batch(*parts, design, is_cut_off, uses_priors), strict=True):
+            fits = _fit_batch(*parts, design, is_cut_off, uses_priors, is_last)
+            for index, task_item in zip(batch, fits, strict=True):
                 if not uses_priors or np.isfinite(task_item.model.sum() + task_item.covariance.sum()):
                     posteriors[index] = task_item
 
@@ -78,7 +86,13 @@ def find_posteriors(
 
 
 def _fit_batch(
-    rows: Sequence[Rows], alone: Alone, priors: Sequence[Prior], design: Design, is_cut_off: bool, uses_priors: bool
+    rows: Sequence[Rows],
+    alone: Alone,
+    priors: Sequence[Prior],
+    design: Design,
+    is_cut_off: bool,
+    uses_priors: bool,
+    is_last: bool,
 ) -> Iterator[OwnModel]:
     """Yield the posteriors of a batch of least-squares tasks, or of a single task of classes or counts.
 
@@ -181,6 +195,16 @@ def _fit_batch(
         dof = np.vdot(covariances, compute_curvatures(model, noise))
         alone_dof = np.vdot(alone_covariances, compute_curvatures(alone.model, noise))
         move = lead * np.clip(dof / alone_dof, 0.0, 0.5) * (anchors - model)
+        model = model + move
+        covariances = covariances + move[:, :, None] * move[:, None, :]
+    # A wider prior has no evidence by which to shorten its move, so it needs a trusted majority and no likelier camp.
+    may_widen = is_last and is_trusting and design.family == "categorical" and design.has_intercept
+    if may_widen and priors[0].has_majority and not log_evidence[0, 1:].argmax():
+        contrasts = make_class_contrasts(design.scores + 1)
+        variances = np.diag(priors[0].between + priors[0].uncertainty).reshape(design.features, -1).mean(axis=1)
+        share, wider_model = fit_wider_priors(own_rows, means.reshape(design.features, -1) @ contrasts.T, variances)
+        wider_move = unseen_space.bound_moves((wider_model @ contrasts).ravel() - alone.model[None], allowances[:, 1:2])
+        move = share * (alone.model + wider_move[0] - model)
         model = model + move
         covariances = covariances + move[:, :, None] * move[:, None, :]
     if design.family == "bernoulli" and not design.is_classical:

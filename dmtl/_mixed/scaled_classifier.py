@@ -15,6 +15,7 @@ mislead both the scales and the folds, so a task with such groups gets no candid
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -28,7 +29,16 @@ from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.likelihood import LEVEL_VAR
 
-__all__ = ["mix_in_scaled_classifier"]
+__all__ = [
+    "FOLDS",
+    "can_cross_validate",
+    "cross_validate",
+    "find_axes",
+    "fit_both_classifiers",
+    "fit_on_axes",
+    "mix_in_scaled_classifier",
+    "weigh_by_losses",
+]
 
 _SEPARATING_SHARE = 0.65
 """A feature separates the classes if it leaves less than this share of its variance within them."""
@@ -37,7 +47,7 @@ _MIN_BETWEEN_SHARE = 0.1
 """These are added to a feature's shares of variance, so that few rows make no feature perfect or useless."""
 _SCORE_VARIANCES = np.array([20.0, 100.0, 500.0])
 """The prior variances of a row's scores that are tried."""
-_FOLDS = 5
+FOLDS = 5
 _ENOUGH_VALIDATED_ROWS = 200
 _TEMPERING = 0.5
 """The power of the held-out likelihood that weighs a model. It is below 1, since a few outliers decide a log loss."""
@@ -54,17 +64,15 @@ def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> 
     The model has a score per class or per contrast, and the ``rows`` may be sparse. The share is 0 unless the task has
     classes, an intercept, independent rows, and features that separate the classes beyond chance.
     """
-    if rows.family not in ("bernoulli", "categorical") or not design.has_intercept or rows.repeats > 1:
-        return model, 0.0
-    if len(rows.y) > min(_MAX_ROWS_PER_PARAMETER * design.parameters, _MAX_ENTRIES / design.features):
+    if not (design.has_intercept and can_cross_validate(rows, design.scores)):
         return model, 0.0
     x: Any = rows.x[:, :-1]
     labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(design.scores + 1))
     if not _has_separating_features(x, labels):
         return model, 0.0
     x = x if isinstance(x, np.ndarray) else x.toarray()
-    (shares,), _ = normalise_log_weights(-_TEMPERING * _cross_validate(x, labels).reshape(1, -1))
-    candidate_shares, rival_shares = shares.reshape(2, -1)
+    losses = cross_validate(fit_both_classifiers, x, labels)
+    candidate_shares, rival_shares = weigh_by_losses(losses.ravel()).reshape(2, -1)
     scales, _ = _propose_scales(x, labels)
     candidate = np.tensordot(candidate_shares, _fit_modes(x, labels, scales), 1)
     if rows.family == "bernoulli":
@@ -73,6 +81,19 @@ def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> 
         candidate = candidate @ make_class_contrasts(design.scores + 1)
     average: Vec = rival_shares.sum() * model + candidate.ravel()
     return average, float(candidate_shares.sum())
+
+
+def can_cross_validate(rows: Observations, scores: int) -> bool:
+    """Return whether these are independent rows of classes, and so few that a prior matters and a copy is cheap."""
+    row_count, features = rows.x.shape
+    max_rows = min(_MAX_ROWS_PER_PARAMETER * features * scores, _MAX_ENTRIES / features)
+    return rows.family in ("bernoulli", "categorical") and rows.repeats <= 1 and row_count <= max_rows
+
+
+def weigh_by_losses(losses: Vec) -> Vec:
+    """Return the shares of the models that have these held-out log ``losses``."""
+    shares: Vec = normalise_log_weights(-_TEMPERING * losses[None])[0][0]
+    return shares
 
 
 def _measure_features(x: Any, labels: Mat) -> tuple[Vec, Vec]:
@@ -99,7 +120,7 @@ def _has_separating_features(x: Any, labels: Mat) -> bool:
     A single one is often a rare value that coincides with a rare class. If it is real, the sparse model finds it.
     """
     dof = len(labels) - labels.any(axis=0).sum()
-    if dof < _FOLDS or x.shape[1] < 2:
+    if dof < FOLDS or x.shape[1] < 2:
         return False
     _, within_shares = _measure_features(x, labels)
     # A log variance has the standard error sqrt(2 / dof), and the least of p is about sqrt(2 log p) of these too low.
@@ -112,47 +133,64 @@ def _propose_scales(x: Mat, labels: Mat) -> tuple[Vec, Vec]:
     return inverse_scales * np.sqrt(1 + _MIN_BETWEEN_SHARE - within_shares) / within_shares, inverse_scales
 
 
-def _cross_validate(x: Mat, labels: Mat) -> Mat:
-    """Return the held-out log losses (2, g) of the candidate and of a plain ridge, for each of ``_SCORE_VARIANCES``."""
-    folds = labels.argmax(axis=1).argsort(kind="stable").argsort() % _FOLDS
-    losses = np.zeros((2, len(_SCORE_VARIANCES)))
-    for fold in range(_FOLDS):
+def fit_both_classifiers(x: Mat, labels: Mat) -> Block:
+    """Return the models (2, g, p + 1, classes) of the candidate and of a plain ridge, for all ``_SCORE_VARIANCES``."""
+    return np.array([_fit_modes(x, labels, scales) for scales in _propose_scales(x, labels)])
+
+
+def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat) -> Mat:
+    """Return the held-out log losses (...) of the models (..., p + 1, classes) that ``fit`` makes of some rows."""
+    folds = labels.argmax(axis=1).argsort(kind="stable").argsort() % FOLDS
+    losses: Mat = np.zeros(())
+    for fold in range(FOLDS):
         is_held_out = folds == fold
-        training = x[~is_held_out], labels[~is_held_out]
-        models = np.array([_fit_modes(*training, scales) for scales in _propose_scales(*training)])
+        models = fit(x[~is_held_out], labels[~is_held_out])
         scores = x[is_held_out] @ models[..., :-1, :] + models[..., -1:, :]
         surprises = np.logaddexp.reduce(scores, axis=-1, keepdims=True) - scores
-        losses += (surprises * labels[is_held_out]).sum(axis=(-2, -1))
+        losses = losses + (surprises * labels[is_held_out]).sum(axis=(-2, -1))
         if (folds <= fold).sum() >= _ENOUGH_VALIDATED_ROWS:
             break
     return losses
 
 
 def _fit_modes(x: Mat, labels: Mat, scales: Vec) -> Block:
-    """Approximate the posterior modes (g, p + 1, classes) of a softmax model, for each of ``_SCORE_VARIANCES``.
-
-    The steps are accelerated, and use Böhning's bound on the Hessian, which is diagonal on the rows' principal axes.
-    """
+    """Approximate the posterior modes (g, p + 1, classes) of a softmax model, for each of ``_SCORE_VARIANCES``."""
     weights = labels.sum(axis=1)
     centre = weights @ x / weights.sum()
     scaled_x = (x - centre) * scales
-    rows = CentredRows(scaled_x, weights, has_intercept=False)
-    spectrum = rows.decompose(np.zeros(len(x)), CANCELLATION_TOLERANCE * rows.gram.trace())
-    axes = spectrum.combine(spectrum.vectors)
+    axes = find_axes(scaled_x, weights)
     coordinates = np.vstack((axes @ scaled_x.T, np.ones(len(x))))
     squares = coordinates**2 @ weights
     precisions = np.full((len(_SCORE_VARIANCES), 1, len(squares)), 1 / LEVEL_VAR)
     precisions[..., :-1] = (squares[:-1].sum() / weights.sum() or 1.0) / _SCORE_VARIANCES[:, None, None]
-    step_sizes = 1 / (precisions + squares / 2)
-    modes = np.zeros((len(_SCORE_VARIANCES), labels.shape[1], len(squares)))
+    modes = fit_on_axes(coordinates, labels, precisions)
+    slopes = modes[..., :-1] @ axes * scales
+    models: Block = np.concatenate((slopes, modes[..., -1:] - slopes @ centre[:, None]), axis=-1).mT
+    return models
+
+
+def find_axes(x: Mat, weights: Vec) -> Mat:
+    """Return the principal axes (k, p) of the weighted rows ``x``, around zero."""
+    rows = CentredRows(x, weights, has_intercept=False)
+    spectrum = rows.decompose(np.zeros(len(x)), CANCELLATION_TOLERANCE * rows.gram.trace())
+    return spectrum.combine(spectrum.vectors)
+
+
+def fit_on_axes(coordinates: Mat, labels: Mat, precisions: Block, offsets: Mat | float = 0.0) -> Block:
+    """Approximate the modes (g, classes, k) of a softmax model under g priors around zero with these ``precisions``.
+
+    The rows have the ``coordinates`` (k, m) on their principal axes, and ``offsets`` (classes, m) in their scores. The
+    steps are accelerated, and use Böhning's bound on the Hessian, which is diagonal on these axes.
+    """
+    weights = labels.sum(axis=1)
+    step_sizes = 1 / (precisions + coordinates**2 @ weights / 2)
+    modes = np.zeros((len(precisions), labels.shape[1], len(coordinates)))
     points = modes
     for step in range(_STEPS):
-        scores = points @ coordinates
+        scores = points @ coordinates + offsets
         odds = np.exp(scores - scores.max(axis=1, keepdims=True))
         residuals = odds * (weights / odds.sum(axis=1, keepdims=True)) - labels.T
         previous_modes = modes
         modes = points - step_sizes * (residuals @ coordinates.T + precisions * points)
         points = modes + step / (step + 3) * (modes - previous_modes)
-    slopes = modes[..., :-1] @ axes * scales
-    models: Block = np.concatenate((slopes, modes[..., -1:] - slopes @ centre[:, None]), axis=-1).mT
-    return models
+    return modes

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._mixed._wider_priors import fit_wider_priors
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._alone import MAX_FEATURES
 from dmtl.algorithms._empirical_bayes.common_part import (
@@ -317,7 +318,14 @@ class EmpiricalBayes(Algorithm[State]):
             state = _adopt_hyperparameters(state, agreed_hyper, task)
         differences[~is_valid] = 0
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
-        return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE_ROUNDS - 1 else state
+        if round_in_stage < STAGE_ROUNDS - 1:
+            return state
+        state = _update_posterior(state, task, fold, self.hedged)
+        # A rank whose first messages came late does not reach the end of its last stage.
+        is_last = state.round >= ROUNDS or ROUNDS - STAGE_ROUNDS <= view.round < ROUNDS
+        if is_last and self.hedged and task.intercepts > 2:
+            state = state._replace(x=each(_mix_in_wider_priors, state, task, fold))
+        return state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
@@ -542,3 +550,14 @@ def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool
     vote = add_information(vote, spectrum, hyper.log_weight_var)
     vote = each(clip_hyperparameters, vote, local_hyper, task.dim, task.has_noise)
     return state._replace(x=model.astype(state.x.dtype), vote=np.array(vote, like=model), cooperation=cooperation)
+
+
+def _mix_in_wider_priors(state: State, task: Likelihood, fold: int) -> Vec:
+    """Return a classifier's model, averaged with its fits under wider priors around the mean of its ``fold``."""
+    if (rows := task._get_observations(keeps_sparse=True)) is None:
+        return state.x
+    hyper = Hyperparameters(*state.relation)
+    log_variances = np.append(np.full(count_features(task), hyper.log_weight_var), hyper.log_intercept_var)
+    mean = hyper.mean_scale * state.common[fold, 0].reshape(-1, task.intercepts)
+    share, wider_model = fit_wider_priors(rows, mean, np.square(state.feature_scales) * np.exp(log_variances))
+    return (state.x + share * (wider_model.ravel() - state.x)).astype(state.x.dtype)

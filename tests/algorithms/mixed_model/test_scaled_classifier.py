@@ -37,7 +37,7 @@ def mix_with_zero(x, y, layout=np.asarray, **fields):
 def test_cross_validation_finds_no_signal_in_noise():
     """Scales from all rows would favour the features that happen to separate the held-out rows too."""
     x = np.random.default_rng(0).normal(size=(30, 1000))
-    losses = scaled_classifier._cross_validate(x, np.eye(2)[np.arange(30) % 2])
+    losses = scaled_classifier.cross_validate(scaled_classifier.fit_both_classifiers, x, np.eye(2)[np.arange(30) % 2])
     assert losses.min() > 0.9 * 30 * np.log(2)
 
 

@@ -1,0 +1,59 @@
+"""The last step of a classifier with three or more classes, in which its own rows may choose a wider prior.
+
+Where classes are nearly separable, the evidence prefers a prior that is narrower than the one that predicts best. So a
+rank refits around the prior's mean with larger variances, and weighs these fits by cross-validation. The method's own
+model cannot be refitted without a fold. The best of the unwidened prior and of learning alone stands for it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from dmtl._mixed import scaled_classifier as scaled
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = ["fit_wider_priors"]
+
+_WIDTHS = 4.0 ** np.arange(5)
+"""The factors of the prior's variances."""
+_LEAD = 4.0
+"""The summed log loss by which a wider prior must lead to get the weight of the method's own model."""
+
+
+def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec) -> tuple[float, Mat]:
+    """Return the share that wider priors get beside the method's own model, and the weighted mean of their modes.
+
+    The prior has the ``mean`` (q, classes), and the ``variances`` (q,) for the features and then the intercept.
+    """
+    classes = mean.shape[1]
+    if classes < 3 or not scaled.can_cross_validate(rows, classes - 1):
+        return 0.0, mean
+    labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(classes))
+    if np.count_nonzero(labels) < scaled.FOLDS or np.count_nonzero(labels.any(axis=0)) < 2:
+        return 0.0, mean
+    x: Any = rows.x[:, :-1]
+    x = x if isinstance(x, np.ndarray) else x.toarray()
+    with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Byzantine ranks can make the prior extreme.
+        fit = partial(_fit_widths, mean, np.sqrt(variances))
+        losses = scaled.cross_validate(fit, x, labels)
+        losses[0] = scaled.cross_validate(scaled.fit_both_classifiers, x, labels).min(initial=losses[0])
+        losses *= rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
+        losses[0] -= _LEAD
+        model = np.tensordot(scaled.weigh_by_losses(losses[1:]), fit(x, labels)[1:], 1)
+        if np.isfinite(losses.sum() + model.sum()):
+            return 1 - float(scaled.weigh_by_losses(losses)[0]), model
+    return 0.0, mean
+
+
+def _fit_widths(mean: Mat, deviations: Vec, x: Mat, labels: Mat) -> Block:
+    """Return the modes (g, q, classes) under the priors N(``mean``, width ``deviations``^2) of all ``_WIDTHS``."""
+    x = np.column_stack((x, np.ones(len(x))))
+    axes = scaled.find_axes(x * deviations, labels.sum(axis=1)) * deviations
+    moves = scaled.fit_on_axes(axes @ x.T, labels, 1 / _WIDTHS[:, None, None], (x @ mean).T)
+    modes: Block = mean + (moves @ axes).mT
+    return modes
