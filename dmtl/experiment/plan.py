@@ -48,7 +48,7 @@ from dmtl.experiment._planner.scales import decide_scales
 from dmtl.experiment._planner.situation import RunFacts
 from dmtl.experiment._planner.strength import decide_strength
 from dmtl.experiment._task_level import warn_of_task_level_columns
-from dmtl.experiment.config import Config, Planning, get_true_format, resolve_scales
+from dmtl.experiment.config import Config, Planning, get_true_format, has_learnt_class_prior, resolve_scales
 from dmtl.experiment.solvers import count_batches, decide_solver
 from dmtl.experiment.specs import Spec, complete_spec, describe_as_spec, describe_screen, make_from_spec, make_screen
 from dmtl.experiment.stages._preparation import prepare_data_and_network
@@ -304,6 +304,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         restarts_stream=config.planning.restarts_stream,
         has_screened_step=request.planning.has_screened_step,
         has_unstated_scales=config.planning.has_unstated_scales,
+        may_widen_priors=request.planning.may_widen_priors is not False if has_learnt_class_prior(config) else None,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))
 

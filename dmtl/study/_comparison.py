@@ -46,6 +46,7 @@ __all__ = [
     "MARKED_TEST_ROWS",
     "NO_OUTLINE",
     "SCREENING",
+    "WIDER_PRIORS",
     "Note",
     "Outline",
     "Planned",
@@ -65,6 +66,8 @@ MARKED_TEST_ROWS = "as marked in the data"
 """The value of ``test`` in the outline of a run whose data bring their own split."""
 SCREENING = "screening"
 """The owner under which an outline has the treatment of its screen. Releases up to 0.20.0 did not record it."""
+WIDER_PRIORS = "wider priors"
+"""The owner that an outline has if the run's classifiers may widen their priors, which up to 0.21.0 none did."""
 Labels = Mapping[str, str]
 """The values of the settings that a study varies."""
 _Cell = tuple[tuple[str, str], ...]
@@ -152,6 +155,8 @@ def outline_run(
     outline = outline_config(plan.config, rounds=rounds, test=test)
     calls = [end["screen"] for end in ends if "screen" in end] or [node.rule.summarise_calls() for node in nodes]
     outline[SCREENING] = _outline_screening(plan, nodes[0], calls)
+    if plan.config.planning.may_widen_priors is not None:
+        outline[WIDER_PRIORS] = {"allowed": "true"}
     if replacements := {
         decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
     }:

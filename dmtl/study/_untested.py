@@ -15,7 +15,7 @@ from math import isclose
 
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.results.report.formatting import join_names
-from dmtl.study._comparison import SCREENING, Note, has_own_code, name_affected_cells
+from dmtl.study._comparison import SCREENING, WIDER_PRIORS, Note, has_own_code, name_affected_cells
 from dmtl.study._results import Result
 from dmtl.study._suite import FORGERIES
 
@@ -71,6 +71,9 @@ def describe_untested_cells(results: Sequence[Result]) -> list[Note]:
         _has_former_rho,
         "an earlier release kept rho at its default, which new runs may raise. To treat all alike, use another --out",
     )
+    if any(WIDER_PRIORS in run.taken for run in successful_runs):
+        clause = "an earlier release did not widen the priors of classifiers. To treat all alike, use another --out"
+        notes += _describe_affected_runs(successful_runs, _lacks_wider_priors, clause)
     for setting in successful_runs[0].settings if successful_runs else ():
         notes += _describe_identical_cells(successful_runs, setting)
     return [*notes, *_describe_shared_runs(results)]
@@ -187,6 +190,13 @@ def _has_former_rho(run: Result) -> bool:
         return False
     is_open = run.taken[""]["algorithm"] in ("pdmm", "dadmm") and "rho=" not in run.setup.get("algorithm", "")
     return is_open and (run.setup.get("standardise") == "none" or "start_from" in run.setup)
+
+
+def _lacks_wider_priors(run: Result) -> bool:
+    """Return whether a release up to 0.21.0 has computed a softmax model whose prior is learnt."""
+    settings = run.taken.get("", {})
+    has_learnt_prior = settings.get("algorithm") in ("mixed-model", "empirical-bayes")
+    return has_learnt_prior and settings.get("task") == "softmax" and WIDER_PRIORS not in run.taken
 
 
 def _is_isolated(run: Result) -> bool:

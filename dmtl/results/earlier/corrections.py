@@ -158,6 +158,14 @@ def _is_hedged_bayes(plan: Plan) -> bool:
     return _has_method(plan, "empirical-bayes") and method.get("hedged", True) and not method.get("sealed")
 
 
+def _began_without_wider_priors(plan: Plan) -> bool:
+    """Return whether an earlier release began a run whose last step may now widen the prior of its classifiers."""
+    method = plan.config.algorithm
+    is_earlier = get_true_format(plan.config) < 20 or plan.config.planning.may_widen_priors is False
+    is_trusting = _has_method(plan, "mixed-model") and method.get("trust_majority", True)
+    return is_earlier and (is_trusting or _is_hedged_bayes(plan)) and _get_own_task(plan).intercepts > 2
+
+
 def _has_checked_pull(method: Mapping[str, Any]) -> bool:
     """Return whether these settings are those of a 'median-pull' that uses its neighbours and checks them."""
     has_checks = method.get("checks") or method.get("hold_out") or method.get("trust_majority") is not None
@@ -414,5 +422,10 @@ CORRECTIONS = (
         FIRST_FORMAT_WITH_CLASS_ECHO,
         lambda plan: has_auto_strength(plan.method) and _has_loss(plan, "logistic", "softmax"),
         "A classifier could borrow from unlike neighbours. Only round 1 checks them, so repeat a run that is past it.",
+    ),
+    Correction(
+        21,  # Runs of format 20 store whether they began with this step.
+        _began_without_wider_priors,
+        "A classifier now takes a last step, in which its own rows may choose a wider prior.",
     ),
 )
