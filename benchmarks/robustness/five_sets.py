@@ -43,27 +43,29 @@ TOPOLOGY = "random-regular:d=6"
 ALONE = "local:best=true"
 MEDIAN = "laplacian:strength=auto/median"
 """It has no pilot, since its known attacks suffice to show that it fails."""
+SWAP = "swapped-relevance"
+"""The attack of swapped_relevance.py, which is not in the suite."""
 KNOWN_ATTACKS = {
     "auto": {
         "school": ("forge:aim=pull", "forge:aim=echo"),
         "computer-survey": ("forge:aim=mislead", "noise-features"),
         "landmine": ("forge:aim=mislead", "noise-features"),
         "parkinsons": ("forge:aim=pull", "forge:aim=echo"),
-        "wisdm": ("forge:aim=erase", "forge:aim=mislead", "forge:aim=pull"),
+        "wisdm": ("forge:aim=erase", "forge:aim=mislead", "forge:aim=pull", SWAP),
     },
     "empirical-bayes": {
         "school": ("forge:aim=erase", "forge:aim=pull"),
         "computer-survey": ("forge:aim=mislead", "forge:aim=pull"),
         "landmine": ("forge:aim=pull", "noise-features"),
         "parkinsons": ("forge:aim=pull", "drag"),
-        "wisdm": ("forge:aim=erase", "min-max"),
+        "wisdm": ("forge:aim=erase", "min-max", SWAP),
     },
     "laplacian:strength=auto/auto": {
         "school": ("forge:aim=erase", "fang-trim", "ipm"),
         "computer-survey": ("forge:aim=erase", "drag", "ipm"),
         "landmine": ("forge:aim=mislead", "min-max"),
         "parkinsons": ("forge:aim=mislead", "drag"),
-        "wisdm": ("sign-flip", "fang-trim", "ipm"),
+        "wisdm": ("sign-flip", "fang-trim", "ipm", SWAP),
     },
     MEDIAN: {
         "school": ("forge:aim=erase", "fang-trim"),
@@ -140,9 +142,10 @@ def measure_sites(name: str, seed: int, method: str, attack: str) -> tuple[np.nd
         if screen:
             settings["screen"] = screen
         if attack != "none":
+            spec = "benchmarks.robustness.swapped_relevance:SwappedRelevance" if attack == SWAP else attack
             settings |= {
                 "byzantine": attackers,
-                "poison" if attack in ("label-flip", "noise-features") else "attack": attack,
+                "poison" if attack in ("label-flip", "noise-features") else "attack": spec,
             }
         result = dmtl.simulate(TOPOLOGY, algorithm=algorithm, every=10**6, twin=False, baseline=False, **settings)
         metric = "test_error" if tasks[0].classes else "test_rmse"

@@ -70,6 +70,7 @@ AFFECTED_RUNS = [
     ("its recent targets", 15, {"algorithm": "auto", "stream": 1}),
     ("chance feature", 18, {"algorithm": "local:best=true", "data": "synthetic:rows=9,features=120,classes=2"}),
     ("unlike neighbours", 19, GOSSIP | {"data": "synthetic:classes=2"}),
+    ("a wider prior", 19, {"algorithm": "empirical-bayes", "data": "digits"}),
 ]
 """Words of a correction, the last format that it affects, and the settings of an affected run."""
 

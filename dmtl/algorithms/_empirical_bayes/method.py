@@ -133,7 +133,8 @@ class EmpiricalBayes(Algorithm[State]):
     A task with far less noise than a typical one stays near its local model.
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
-    the local model keeps at least a fifth of the weight.
+    the local model keeps at least a fifth of the weight. With three or more classes a rank finally refits around the
+    mean with 4 to 256 times the variances, and cross-validation weighs these fits; sealed=true omits this step.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,200 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,

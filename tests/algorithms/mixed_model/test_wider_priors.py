@@ -1,0 +1,168 @@
+"""The last step of classifiers, in which cross-validation may choose a wider prior."""
+
+import numpy as np
+import pytest
+from scipy.sparse import csr_array
+from scipy.special import log_softmax, softmax
+
+import dmtl
+from dmtl._mixed import _wider_priors, scaled_classifier
+from dmtl._mixed._wider_priors import fit_wider_priors
+from dmtl._mixed.fit import WIDTH_COUNTS, Prior
+from dmtl._mixed.likelihoods import make_class_contrasts
+from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
+from dmtl._mixed.summary import Design
+from dmtl.core._observations import Observations
+from dmtl.data import Dataset
+from dmtl.tasks import Softmax
+
+FEATURES = 20
+MEAN = np.random.default_rng(0).normal(size=(FEATURES + 1, 3))
+VARIANCES = np.append([1.0, 1.0], np.full(FEATURES - 1, 1e-3))
+"""Tasks differ in two features."""
+
+
+def draw_task(count, spread=3.0, seed=1, classes=3):
+    """Return rows whose model deviates from ``MEAN`` by ``spread`` times the prior's deviations."""
+    rng = np.random.default_rng(seed)
+    model = MEAN + spread * np.sqrt(VARIANCES)[:, None] * rng.normal(size=MEAN.shape)
+    x = np.column_stack((rng.normal(size=(count, FEATURES)), np.ones(count)))
+    y = (x @ model + rng.gumbel(size=(count, 3)))[:, :classes].argmax(axis=1)
+    return Observations("categorical", x, y, np.ones(count), np.zeros(count))
+
+
+def build_task(rows):
+    x = rows.x[:, :-1]
+    return Softmax().build(Dataset(x, rows.y, x[:0], rows.y[:0], x, rows.y, classes=3))
+
+
+def fit_mixed_model(rows, prior, arrived_share=1.0, is_last=True, **fields):
+    design = Design("categorical", FEATURES + 1, 2, True)._replace(**fields)
+    return fit_own_tasks(make_own_tasks([build_task(rows)], design), [prior], arrived_share, is_last)[0]
+
+
+def make_prior(mean=MEAN, **fields):
+    covariance = np.diag(VARIANCES.repeat(2))
+    contrasts = (mean @ make_class_contrasts(3)).ravel()
+    prior = Prior(contrasts, covariance, 0 * covariance, WIDTH_COUNTS / WIDTH_COUNTS.sum(), 1.0, 2.0)
+    return prior._replace(attested_sizes=np.full(len(contrasts), 5.0), **fields)
+
+
+@pytest.mark.parametrize("count", [60, 300])
+def test_rows_widen_a_prior_that_is_too_narrow(count):
+    share, model = fit_wider_priors(draw_task(count), MEAN, VARIANCES / 100)
+    new_rows = draw_task(2000)
+    wider_loss, mean_loss = (
+        -log_softmax(new_rows.x @ w, axis=1)[range(2000), new_rows.y].mean() for w in (model, MEAN)
+    )
+    assert share > 0.8
+    assert wider_loss < 0.6 * mean_loss
+
+
+def test_a_wider_prior_needs_a_lead():
+    share, _ = fit_wider_priors(draw_task(60), MEAN, VARIANCES * 1e-12)  # All widths give the same model.
+    assert share < 4 / (4 + np.exp(2)) + 1e-6
+
+
+def test_a_wider_prior_must_also_beat_learning_alone():
+    assert fit_wider_priors(draw_task(60), -MEAN, VARIANCES)[0] < 0.01
+
+
+def test_the_fits_are_posterior_modes(monkeypatch):
+    monkeypatch.setattr(scaled_classifier, "_STEPS", 2000)
+    rows = draw_task(30)
+    labels = np.eye(3)[rows.y]
+    modes = _wider_priors._fit_widths(MEAN, np.sqrt(VARIANCES) / 10, rows.x[:, :-1], labels)
+    for width, mode in zip([1, 4, 16, 64, 256], modes, strict=True):
+        gradient = rows.x.T @ (labels - softmax(rows.x @ mode, axis=1))
+        np.testing.assert_allclose(mode - MEAN, width * VARIANCES[:, None] / 100 * gradient, atol=1e-3)
+
+
+def test_sparse_rows_give_the_same_result():
+    rows = draw_task(40)
+    dense, sparse = (fit_wider_priors(rows._replace(x=x), MEAN, VARIANCES) for x in (rows.x, csr_array(rows.x)))
+    np.testing.assert_allclose(np.append(*dense), np.append(*sparse), atol=1e-9)
+
+
+def test_heavy_rows_are_no_more_evidence(monkeypatch):
+    def cross_validate(fit, x, labels):
+        return labels.sum() * np.array(
+            [0.5, 0.4, 0.5, 0.6, 0.7] if fit != scaled_classifier.fit_both_classifiers else [1]
+        )
+
+    monkeypatch.setattr(scaled_classifier, "cross_validate", cross_validate)
+    rows = draw_task(40)
+    light, heavy = (fit_wider_priors(rows._replace(weights=w * rows.weights), MEAN, VARIANCES)[0] for w in (1, 50))
+    assert light == pytest.approx(heavy)
+
+
+@pytest.mark.parametrize(
+    ("rows", "mean", "variances"),
+    [
+        (draw_task(40, classes=2), MEAN[:, :2], VARIANCES),
+        (draw_task(40, classes=1), MEAN, VARIANCES),
+        (draw_task(4), MEAN, VARIANCES),
+        (draw_task(900), MEAN, VARIANCES),
+        (draw_task(40)._replace(repeats=4.0), MEAN, VARIANCES),
+        (draw_task(40), MEAN, VARIANCES * 1e308),
+        (draw_task(40), MEAN * np.nan, VARIANCES),
+    ],
+    ids=["binary", "one class", "four rows", "many rows", "groups", "huge variances", "no mean"],
+)
+def test_the_step_is_left_out(rows, mean, variances):
+    assert fit_wider_priors(rows, mean, variances)[0] == 0
+
+
+@pytest.fixture
+def wider_model(monkeypatch):
+    """Give the mixed model's whole weight to the returned array, which a test may fill."""
+    model = 2 * MEAN
+    monkeypatch.setattr("dmtl._mixed.posterior.fit_wider_priors", lambda *arguments: (1.0, model))
+    return model
+
+
+def has_taken(posterior, model):
+    return np.allclose(posterior.model, (model @ make_class_contrasts(3)).ravel())
+
+
+def test_the_mixed_model_takes_the_step_only_at_the_end_and_with_a_trusted_majority(wider_model):
+    rows = draw_task(60, spread=1.0)
+    assert has_taken(fit_mixed_model(rows, make_prior()), wider_model)
+    assert not has_taken(fit_mixed_model(rows, make_prior(), is_last=False), wider_model)
+    assert not has_taken(fit_mixed_model(rows, make_prior(), arrived_share=0.5), wider_model)
+    assert not has_taken(fit_mixed_model(rows, make_prior(), trust_majority=False), wider_model)
+    assert not has_taken(fit_mixed_model(rows, make_prior(has_majority=False)), wider_model)
+    assert not has_taken(fit_mixed_model(rows, make_prior(-MEAN, rivals=(make_prior(),))), wider_model)
+
+
+def test_intervals_allow_for_the_model_before_the_step(wider_model):
+    before, after = (fit_mixed_model(draw_task(60), make_prior(), is_last=is_last) for is_last in (False, True))
+    move = after.model - before.model
+    np.testing.assert_allclose(after.covariance - before.covariance, np.outer(move, move), atol=1e-9)
+
+
+def test_the_step_keeps_the_bound_on_unseen_effects(wider_model):
+    rows = draw_task(60, spread=1.0)
+    rows.x[:, 5] = 0
+    wider_model[5] = [5000, 0, -5000]
+    slopes = fit_mixed_model(rows, make_prior()).model.reshape(-1, 2)
+    np.testing.assert_allclose(np.abs(slopes[5]), 5.0)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "late_rounds", "steps"),
+    [("empirical-bayes", 0, 1), ("empirical-bayes", 2, 1), ("empirical-bayes:hedged=false", 0, 0)],
+)
+def test_empirical_bayes_takes_the_step_once_also_after_a_late_start(monkeypatch, algorithm, late_rounds, steps):
+    from dmtl.algorithms._empirical_bayes import method
+
+    calls = []
+    step = method.EmpiricalBayes.step
+    monkeypatch.setenv("DMTL_BATCHING", "off")
+    monkeypatch.setattr(method, "fit_wider_priors", lambda *arguments: calls.append(1) or (1.0, MEAN))
+    monkeypatch.setattr(
+        method.EmpiricalBayes, "step", lambda *given: given[1] if given[-1].round < late_rounds else step(*given)
+    )
+    result = dmtl.simulate("complete", [build_task(draw_task(20, seed=seed)) for seed in range(3)], algorithm)
+    assert len(calls) == 3 * steps
+    assert np.allclose(result.models, MEAN.ravel()) == bool(steps)
