@@ -21,7 +21,8 @@ __all__ = ["fit_wider_priors"]
 
 _WIDTHS = 4.0 ** np.arange(5)
 """The factors of the prior's variances."""
-_LEAD = 4.0
+_STEPS = 100
+_LEAD = 3.5
 """The summed log loss by which a wider prior must lead to get the weight of the method's own model."""
 
 
@@ -54,6 +55,6 @@ def _fit_widths(mean: Mat, deviations: Vec, x: Mat, labels: Mat) -> Block:
     """Return the modes (g, q, classes) under the priors N(``mean``, width ``deviations``^2) of all ``_WIDTHS``."""
     x = np.column_stack((x, np.ones(len(x))))
     axes = scaled.find_axes(x * deviations, labels.sum(axis=1)) * deviations
-    moves = scaled.fit_on_axes(axes @ x.T, labels, 1 / _WIDTHS[:, None, None], (x @ mean).T)
+    moves = scaled.fit_on_axes(axes @ x.T, labels, 1 / _WIDTHS[:, None, None], (x @ mean).T, _STEPS)
     modes: Block = mean + (moves @ axes).mT
     return modes

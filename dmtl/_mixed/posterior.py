@@ -203,8 +203,10 @@ def _fit_batch(
         contrasts = make_class_contrasts(design.scores + 1)
         variances = np.diag(priors[0].between + priors[0].uncertainty).reshape(design.features, -1).mean(axis=1)
         share, wider_model = fit_wider_priors(own_rows, means.reshape(design.features, -1) @ contrasts.T, variances)
-        wider_move = unseen_space.bound_moves((wider_model @ contrasts).ravel() - alone.model[None], allowances[:, 1:2])
-        move = share * (alone.model + wider_move[0] - model)
+        wider_model = (wider_model @ contrasts).ravel()
+        unseen_move = unseen_space.project(wider_model - alone.model[None])  # Seen slopes may exceed the allowances.
+        excess = unseen_move - unseen_space.bound_moves(unseen_move, allowances[:, 1:2])
+        move = share * (wider_model - excess[0] - model)
         model = model + move
         covariances = covariances + move[:, :, None] * move[:, None, :]
     if design.family == "bernoulli" and not design.is_classical:

@@ -163,7 +163,7 @@ def _fit_modes(x: Mat, labels: Mat, scales: Vec) -> Block:
     squares = coordinates**2 @ weights
     precisions = np.full((len(_SCORE_VARIANCES), 1, len(squares)), 1 / LEVEL_VAR)
     precisions[..., :-1] = (squares[:-1].sum() / weights.sum() or 1.0) / _SCORE_VARIANCES[:, None, None]
-    modes = fit_on_axes(coordinates, labels, precisions)
+    modes = fit_on_axes(coordinates, labels, precisions, 0.0, _STEPS)
     slopes = modes[..., :-1] @ axes * scales
     models: Block = np.concatenate((slopes, modes[..., -1:] - slopes @ centre[:, None]), axis=-1).mT
     return models
@@ -176,7 +176,7 @@ def find_axes(x: Mat, weights: Vec) -> Mat:
     return spectrum.combine(spectrum.vectors)
 
 
-def fit_on_axes(coordinates: Mat, labels: Mat, precisions: Block, offsets: Mat | float = 0.0) -> Block:
+def fit_on_axes(coordinates: Mat, labels: Mat, precisions: Block, offsets: Mat | float, steps: int) -> Block:
     """Approximate the modes (g, classes, k) of a softmax model under g priors around zero with these ``precisions``.
 
     The rows have the ``coordinates`` (k, m) on their principal axes, and ``offsets`` (classes, m) in their scores. The
@@ -186,7 +186,7 @@ def fit_on_axes(coordinates: Mat, labels: Mat, precisions: Block, offsets: Mat |
     step_sizes = 1 / (precisions + coordinates**2 @ weights / 2)
     modes = np.zeros((len(precisions), labels.shape[1], len(coordinates)))
     points = modes
-    for step in range(_STEPS):
+    for step in range(steps):
         scores = points @ coordinates + offsets
         odds = np.exp(scores - scores.max(axis=1, keepdims=True))
         residuals = odds * (weights / odds.sum(axis=1, keepdims=True)) - labels.T

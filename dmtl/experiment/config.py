@@ -493,9 +493,8 @@ def parse_config(raw: Mapping[str, Any]) -> Config:
     config = Config(**msgspec.structs.asdict(_convert_to_struct(settings, Config, "")) | components)
     is_stored = is_dump(raw) and all(value is not None for value in raw.values())  # TOML has no None.
     if is_stored and has_learnt_class_prior(config) and config.planning.may_widen_priors is None:
-        return msgspec.structs.replace(
-            config, planning=msgspec.structs.replace(config.planning, may_widen_priors=False)
-        )
+        planning = msgspec.structs.replace(config.planning, may_widen_priors=False)
+        return msgspec.structs.replace(config, planning=planning)
     return config
 
 

@@ -1,5 +1,7 @@
 """A stored run of classifiers says whether it began without the step that widens their priors."""
 
+import tomllib
+
 import numpy as np
 import pytest
 
@@ -43,11 +45,10 @@ def run(*arguments):
 def test_only_settings_without_the_stored_value_name_the_step(tmp_path, algorithm, classes, is_affected):
     plan = dmtl.plan(dmtl.load({"data": write_table(tmp_path, classes), "task": "softmax", "algorithm": algorithm}))
     assert not describe_correction(plan)
-    path = tmp_path / "config.toml"
-    path.write_text(to_toml(plan.config))
-    assert not describe_correction(dmtl.plan(dmtl.load(path)))
-    path.write_text(path.read_text().replace(STORED_VALUE, ""))
-    assert (WORDS in describe_correction(dmtl.plan(dmtl.load(path)))) == is_affected
+    text = to_toml(plan.config)
+    assert not describe_correction(dmtl.plan(dmtl.load(tomllib.loads(text))))
+    text = text.replace(STORED_VALUE, "")
+    assert (WORDS in describe_correction(dmtl.plan(dmtl.load(tomllib.loads(text))))) == is_affected
 
 
 @pytest.mark.long

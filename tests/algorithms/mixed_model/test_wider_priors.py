@@ -61,7 +61,7 @@ def test_rows_widen_a_prior_that_is_too_narrow(count):
 
 def test_a_wider_prior_needs_a_lead():
     share, _ = fit_wider_priors(draw_task(60), MEAN, VARIANCES * 1e-12)  # All widths give the same model.
-    assert share < 4 / (4 + np.exp(2)) + 1e-6
+    assert share < 4 / (4 + np.exp(3.5 / 2)) + 1e-6
 
 
 def test_a_wider_prior_must_also_beat_learning_alone():
@@ -69,7 +69,7 @@ def test_a_wider_prior_must_also_beat_learning_alone():
 
 
 def test_the_fits_are_posterior_modes(monkeypatch):
-    monkeypatch.setattr(scaled_classifier, "_STEPS", 2000)
+    monkeypatch.setattr(_wider_priors, "_STEPS", 2000)
     rows = draw_task(30)
     labels = np.eye(3)[rows.y]
     modes = _wider_priors._fit_widths(MEAN, np.sqrt(VARIANCES) / 10, rows.x[:, :-1], labels)
@@ -139,6 +139,14 @@ def test_intervals_allow_for_the_model_before_the_step(wider_model):
     before, after = (fit_mixed_model(draw_task(60), make_prior(), is_last=is_last) for is_last in (False, True))
     move = after.model - before.model
     np.testing.assert_allclose(after.covariance - before.covariance, np.outer(move, move), atol=1e-9)
+
+
+def test_the_bound_on_unseen_effects_spares_steep_slopes_that_the_rows_see(wider_model):
+    rows = draw_task(60, spread=1.0)
+    rows.x[:, 5] = rows.x[:, 6] + rows.x[:, 7]
+    wider_model[5:8] = np.outer([100, 50, 50], [1, 0, -1])
+    slopes = fit_mixed_model(rows, make_prior()._replace(attested_sizes=np.full(42, 30.0))).model.reshape(-1, 2)
+    np.testing.assert_allclose(slopes, wider_model @ make_class_contrasts(3), atol=1e-6)
 
 
 def test_the_step_keeps_the_bound_on_unseen_effects(wider_model):
