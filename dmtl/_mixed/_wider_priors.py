@@ -24,6 +24,8 @@ _WIDTHS = 4.0 ** np.arange(5)
 _STEPS = 100
 _LEAD = 3.5
 """The summed log loss by which a wider prior must lead to get the weight of the method's own model."""
+_MAX_WORK = 2.5e6
+"""The most products for all scores of one fit, with 50 for an exponential. The step then takes about half a second."""
 
 
 def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec) -> tuple[float, Mat]:
@@ -32,7 +34,8 @@ def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec) -> tuple[flo
     The prior has the ``mean`` (q, classes), and the ``variances`` (q,) for the features and then the intercept.
     """
     classes = mean.shape[1]
-    if classes < 3 or not scaled.can_cross_validate(rows, classes - 1):
+    work = len(rows.y) * classes * (min(rows.x.shape) + 50)
+    if classes < 3 or work > _MAX_WORK or not scaled.can_cross_validate(rows, classes - 1):
         return 0.0, mean
     labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(classes))
     if np.count_nonzero(labels) < scaled.FOLDS or np.count_nonzero(labels.any(axis=0)) < 2:

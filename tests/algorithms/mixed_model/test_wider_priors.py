@@ -103,11 +103,12 @@ def test_heavy_rows_are_no_more_evidence(monkeypatch):
         (draw_task(40, classes=1), MEAN, VARIANCES),
         (draw_task(4), MEAN, VARIANCES),
         (draw_task(900), MEAN, VARIANCES),
+        (draw_task(900), np.tile(MEAN, 14), VARIANCES),
         (draw_task(40)._replace(repeats=4.0), MEAN, VARIANCES),
         (draw_task(40), MEAN, VARIANCES * 1e308),
         (draw_task(40), MEAN * np.nan, VARIANCES),
     ],
-    ids=["binary", "one class", "four rows", "many rows", "groups", "huge variances", "no mean"],
+    ids=["binary", "one class", "four rows", "many rows", "costly", "groups", "huge variances", "no mean"],
 )
 def test_the_step_is_left_out(rows, mean, variances):
     assert fit_wider_priors(rows, mean, variances)[0] == 0
