@@ -28,10 +28,11 @@ _MAX_WORK = 2.5e6
 """The most products for all scores of one fit, with 50 for an exponential. The step then takes about half a second."""
 
 
-def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec) -> tuple[float, Mat]:
+def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec, needs_gain: bool = False) -> tuple[float, Mat]:
     """Return the share that wider priors get beside the method's own model, and the weighted mean of their modes.
 
-    The prior has the ``mean`` (q, classes), and the ``variances`` (q,) for the features and then the intercept.
+    The prior has the ``mean`` (q, classes), and the ``variances`` (q,) for the features and then the intercept. With
+    ``needs_gain`` the share vanishes unless some wider prior predicts better than the unwidened one.
     """
     classes = mean.shape[1]
     work = len(rows.y) * classes * (min(rows.x.shape) + 50)
@@ -44,13 +45,13 @@ def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec) -> tuple[flo
     x = x if isinstance(x, np.ndarray) else x.toarray()
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Byzantine ranks can make the prior extreme.
         fit = partial(_fit_widths, mean, np.sqrt(variances))
-        losses = scaled.cross_validate(fit, x, labels)
-        losses[0] = scaled.cross_validate(scaled.fit_both_classifiers, x, labels).min(initial=losses[0])
-        losses *= rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
-        losses[0] -= _LEAD
+        unit = rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
+        losses = unit * scaled.cross_validate(fit, x, labels)
+        discount = np.exp((losses.min() - losses[0]) / 2) if needs_gain else 0.0
+        losses[0] = min(losses[0], unit * scaled.cross_validate(scaled.fit_both_classifiers, x, labels).min()) - _LEAD
         model = np.tensordot(scaled.weigh_by_losses(losses[1:]), fit(x, labels)[1:], 1)
         if np.isfinite(losses.sum() + model.sum()):
-            return 1 - float(scaled.weigh_by_losses(losses)[0]), model
+            return float((1 - discount) * (1 - scaled.weigh_by_losses(losses)[0])), model
     return 0.0, mean
 
 

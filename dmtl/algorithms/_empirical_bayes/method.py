@@ -560,5 +560,6 @@ def _mix_in_wider_priors(state: State, task: Likelihood, fold: int) -> Vec:
     hyper = Hyperparameters(*state.relation)
     log_variances = np.append(np.full(count_features(task), hyper.log_weight_var), hyper.log_intercept_var)
     mean = hyper.mean_scale * state.common[fold, 0].reshape(-1, task.intercepts)
-    share, wider_model = fit_wider_priors(rows, mean, np.square(state.feature_scales) * np.exp(log_variances))
+    variances = np.square(state.feature_scales) * np.exp(log_variances)
+    share, wider_model = fit_wider_priors(rows, mean, variances, needs_gain=True)  # These fits lack the directions.
     return (state.x + share * (wider_model.ravel() - state.x)).astype(state.x.dtype)

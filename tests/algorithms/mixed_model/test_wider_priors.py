@@ -64,6 +64,13 @@ def test_a_wider_prior_needs_a_lead():
     assert share < 4 / (4 + np.exp(3.5 / 2)) + 1e-6
 
 
+def test_empirical_bayes_keeps_its_model_unless_widening_gains():
+    rows = draw_task(60, spread=0.0)
+    assert fit_wider_priors(rows, MEAN, VARIANCES * 1e-12)[0] > 0.3
+    assert fit_wider_priors(rows, MEAN, VARIANCES * 1e-12, needs_gain=True)[0] < 1e-6
+    assert fit_wider_priors(draw_task(60), MEAN, VARIANCES / 100, needs_gain=True)[0] > 0.8
+
+
 def test_a_wider_prior_must_also_beat_learning_alone():
     assert fit_wider_priors(draw_task(60), -MEAN, VARIANCES)[0] < 0.01
 
@@ -168,10 +175,12 @@ def test_empirical_bayes_takes_the_step_once_also_after_a_late_start(monkeypatch
     calls = []
     step = method.EmpiricalBayes.step
     monkeypatch.setenv("DMTL_BATCHING", "off")
-    monkeypatch.setattr(method, "fit_wider_priors", lambda *arguments: calls.append(1) or (1.0, MEAN))
+    monkeypatch.setattr(
+        method, "fit_wider_priors", lambda *arguments, needs_gain: calls.append(needs_gain) or (1.0, MEAN)
+    )
     monkeypatch.setattr(
         method.EmpiricalBayes, "step", lambda *given: given[1] if given[-1].round < late_rounds else step(*given)
     )
     result = dmtl.simulate("complete", [build_task(draw_task(20, seed=seed)) for seed in range(3)], algorithm)
-    assert len(calls) == 3 * steps
+    assert calls == [True] * 3 * steps
     assert np.allclose(result.models, MEAN.ravel()) == bool(steps)
