@@ -40,7 +40,6 @@ from dmtl.formats.durable import make_folder, sync_descriptor, sync_path
 from dmtl.formats.host_files import remove_old_runs
 from dmtl.formats.settings import update_resumed_settings
 from dmtl.formats.table import FORMAT
-from dmtl.results._submission import EXPERIMENT_VARIABLE
 from dmtl.results.files import read_config
 
 __all__ = [
@@ -62,6 +61,8 @@ __all__ = [
 ANSWERS_FILE = ".answers"
 CONTACTS_SUFFIX = ".contacts"
 """The end of the name of a host's file with the keys and addresses of its ranks."""
+EXPERIMENT_VARIABLE = "DMTL_EXPERIMENT"
+"""The environment variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
 PRIVATE_MODE = 0o600
 """The permissions of files with keys, or with statistics of other sites."""
 
@@ -183,14 +184,15 @@ def is_first_to_claim(folder: Path, name: str) -> bool:
 
 
 def describe_environment() -> dict[str, Any]:
-    """Return the host, process ID, software versions, MPI library, batch job and thread settings of this process."""
+    """Return the host, process ID, mask of cores, versions, MPI library, batch job and threads of this process."""
     job = {
         key: os.environ[key]
         for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT_VARIABLE)
         if key in os.environ
     }
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
-    process = {"host": socket.gethostname(), "pid": os.getpid()}
+    cores = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 0)
+    process = {"host": socket.gethostname(), "pid": os.getpid(), "cores": hex(sum(1 << core for core in cores))}
     return {**process, **_describe_software(), "mpi": _get_mpi_library_name(), "job": job, "threads": threads}
 
 

@@ -26,11 +26,11 @@ from dmtl.runtime.observers import issue_warnings
 from dmtl.study._advice import advise_on_study
 from dmtl.study._computing import check_for_killed_runs, compute_missing_runs, describe_marked_runs
 from dmtl.study._figures import choose_width, make_figure
-from dmtl.study._files import get_first_files, keep_first_files
+from dmtl.study._files import FirstFiles, keep_first_files
 from dmtl.study._folder import finish_folder, keep_former_keys, prepare_folder
-from dmtl.study._imports import find_other_constant
 from dmtl.study._outputs import describe_failures, make_table
 from dmtl.study._planning import backfill_weaknesses, plan_study, read_finished_runs
+from dmtl.study._plots._charts import Chart, Sweep, make_chart
 from dmtl.study._results import Grid, read_format
 from dmtl.study._stated import format_setup
 from dmtl.study._suite import expand_suite
@@ -69,6 +69,7 @@ class StudyResult:
     _grid: Grid = field(init=False)
     _done: Mapping[str, Done] = field(init=False)
     _format: int = field(init=False)
+    _settings: Mapping[str, Mapping[str, Any]] = field(init=False, compare=False)
 
     @property
     def runs(self) -> Any:
@@ -80,7 +81,7 @@ class StudyResult:
         """All notes on the default table, including those that are not printed below the table."""
         return tuple(list_legend(self._tabulate()))
 
-    def summary(self, metric: str = "", **layout: Any) -> Any:
+    def summary(self, metric: str = "", *, kind: str = "", **layout: Any) -> Any:
         """Tabulate the mean of a metric over the honest ranks and the seeds.
 
         Parameters
@@ -88,6 +89,8 @@ class StudyResult:
         metric : str, optional
             A metric among the columns of `runs`, or ``"accuracy"``, ``"auc"`` or ``"log_loss"``. The default is the
             test error, or the AUC if classes are rare.
+        kind : {"breakdown", "spectral-gap"}, optional
+            Return the numbers of that figure of `plot` instead, with its printed table in ``attrs["notes"]``.
         **layout
             The `layout` is that of ``dmtl report``: ``rows=["topology", "algorithm"]``, ``columns="attack"``,
             ``where={"byzantine": ["20%"]}``, ``against={"algorithm": "alone"}`` and ``worst="attack"`` or ``"rank"``.
@@ -104,6 +107,8 @@ class StudyResult:
         ConfigError
             If the study has no such metric, setting or value.
         """
+        if kind:
+            return self._make_chart(kind, metric, layout).to_frame()
         table = self._tabulate(metric, **layout)
         frame = import_optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
         if not table.parts:
@@ -130,13 +135,15 @@ class StudyResult:
         """
         return format_table(self._tabulate(metric, **layout)._replace(notes_file="the attribute 'notes'"), format)
 
-    def plot(self, metric: str = "", **layout: Any) -> Figure:
+    def plot(self, metric: str = "", *, kind: str = "", **layout: Any) -> Figure:
         """Draw the table as a figure for a paper, which needs ``dmtl[report]``.
 
         Parameters
         ----------
         metric : str, optional
             The metric, as for `summary`.
+        kind : {"breakdown", "spectral-gap"}, optional
+            Draw that figure of ``dmtl report --plot`` instead.
         **layout
             The `layout`, as for `summary`.
 
@@ -146,6 +153,8 @@ class StudyResult:
             The means with their intervals, as ratios to learning alone where possible. A study over Byzantine ranks is
             drawn as curves, and one over data sets as the mean place of each row in their rankings.
         """
+        if kind:
+            return self._make_chart(kind, metric, layout).figure
         table = self._tabulate(metric, **layout)
         return make_figure(table, choose_width(table), self._grid.list_results(self._done))
 
@@ -161,14 +170,27 @@ class StudyResult:
         except ConfigError:
             return None
 
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_settings": {}}  # They may hold data and objects of the user's.
+
+    def _make_chart(self, kind: str, metric: str, options: Mapping[str, Any]) -> Chart:
+        """Return a figure of ``dmtl report --plot`` with its numbers."""
+        grid = self._grid._replace(settings=vars(self).get("_settings", {}))
+        return make_chart(kind, Sweep(grid, self._grid.list_results(self._done), self._read_layout(metric, options)))
+
     def _tabulate(self, metric: str = "", **options: Any) -> Table:
         """Return the table of a metric, with the layout ``options`` that `summary` describes."""
+        layout = self._read_layout(metric, options)
+        return make_table(self._grid, self._grid.list_results(self._done), layout, self._format)
+
+    @staticmethod
+    def _read_layout(metric: str, options: Mapping[str, Any]) -> Layout:
         if unknown_options := options.keys() - {"rows", "columns", "where", "against", "worst"}:
             raise ConfigError(
                 f"a table has no option {min(unknown_options)!r}. Give rows, columns, where, against or worst."
             )
         worst_settings = [*map(_get_option_name, _as_list(options.get("worst", ())))]
-        layout = Layout(
+        return Layout(
             tuple(map(_get_option_name, _as_list(options.get("rows", ())))),
             _get_option_name(options.get("columns", "")),
             metric,
@@ -180,7 +202,6 @@ class StudyResult:
             ",".join(name for name in worst_settings if name != "rank"),
             "rank" in worst_settings,
         )
-        return make_table(self._grid, self._grid.list_results(self._done), layout, self._format)
 
 
 def run_study(
@@ -256,23 +277,21 @@ def run_study(
     has_own_objects = any(map(_has_user_object, values))
     if has_own_objects and jobs > 1:
         raise ConfigError("objects of your own classes run only with jobs=1. Or name them as in 'own.py:Screen'.")
-    with keep_first_files(), TemporaryDirectory(prefix="dmtl-") as temporary_folder:
+    first_files = FirstFiles(is_in_process=jobs == 1 and not has_own_objects)
+    with keep_first_files(first_files), TemporaryDirectory(prefix="dmtl-") as temporary_folder:
         folder = Path(out or temporary_folder).expanduser()
         format_version = read_format(folder)
         study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
         log_inferences(dict.fromkeys(study_plan.inferences))
         grid = keep_former_keys(folder, study_plan.grid)
-        if jobs == 1 and not has_own_objects and (clause := find_other_constant(get_first_files().code)):
-            suffix = f"-{uuid4().hex}"
-            grid = grid.rename_runs({key: key + suffix for key in grid.settings})
-            issue_warnings([f"{clause}, so no later start reuses these runs. After an edit, restart the interpreter."])
+        issue_warnings(first_files.describe_code())
         finished_runs = {key: run for key, run in read_finished_runs(folder, grid.settings).items() if run.is_final}
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
         log_inferences(prepare_folder(folder, grid, format_version, bool(missing_runs)))
         log_inferences(describe_marked_runs(folder, grid, missing_runs))
         finished_runs |= backfill_weaknesses(folder, grid, finished_runs, grid.settings, RUNS_FILE)
         if has_own_objects:  # No later start takes these runs for those of a file.
-            get_first_files().code.clear()
+            first_files.code.clear()
         run = partial(run_once, study=folder)
         new_runs = compute_missing_runs(missing_runs, folder / RUNS_FILE, jobs, run, memory=0, may_isolate=False)
         finished_runs |= {run.key: run for run in show_progress(new_runs, len(missing_runs))}
@@ -290,6 +309,7 @@ def run_study(
     # As text, the settings hold neither data nor the user's objects.
     setups = {key: format_setup(raw_config) for key, raw_config in grid.settings.items()}
     vars(result).update(_grid=grid._replace(settings=setups), _done=finished_runs, _format=format_version)
+    vars(result).update(_settings=grid.settings)
     return result
 
 

@@ -118,7 +118,7 @@ class Grid(NamedTuple):
     has_baseline: bool = True
     """Whether the figure may show ratios to learning alone."""
     first_checked: Mapping[str, str] | None = None
-    """For stored keys without ``IMPORTS_SUFFIX``, the whole key that each stands for. Up to 0.20.0 it is None."""
+    """The keys of 0.21.0 for which those of earlier releases stood. It is None up to 0.20.0, and empty today."""
 
     def name_run(self, key: str) -> str:
         """Return the values and the seed of a run, as in "(screen=median, seed=0)"."""
@@ -277,7 +277,12 @@ def _is_beyond_guarantee(run: Done) -> bool:
 def _collect_honest_metrics(run: Done) -> Ranks:
     """Return the metrics of each honest rank of a run, by rank. A rank that has died has none, and is left out."""
     return {
-        row["rank"]: {name: value for name, value in row.items() if name not in _FACT_COLUMNS}
+        row["rank"]: {
+            name: value
+            for name, value in row.items()
+            # With --mpi, releases up to 0.21.0 stored the date of the last event as 'time'.
+            if name not in _FACT_COLUMNS and not (name == "time" and (value or 0) > 1e9)
+        }
         for row in run.rows
         if not row["byzantine"] and row.keys() - _FACT_COLUMNS
     }
