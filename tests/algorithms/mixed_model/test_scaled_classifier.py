@@ -117,6 +117,7 @@ def test_the_mixed_model_keeps_a_part_of_the_candidate_where_tasks_differ(monkey
         tasks = [Softmax().build(Dataset(x[:36], y[:36], x[:0], y[:0], x[36:], y[36:], classes=3)) for x in tables]
         return simulate("complete", tasks, "mixed-model").history["test_loss"][-1].mean()
 
+    monkeypatch.setattr("dmtl._mixed._wider_priors._MAX_WORK", 0)  # Wider priors recover a part of the same gain.
     loss = measure_loss()
     monkeypatch.setattr(
         "dmtl._mixed.alone_by_laplace.mix_in_scaled_classifier",
