@@ -74,7 +74,7 @@ def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> 
     losses = cross_validate(fit_both_classifiers, x, labels)
     candidate_shares, rival_shares = weigh_by_losses(losses.ravel()).reshape(2, -1)
     scales, _ = _propose_scales(x, labels)
-    candidate = np.tensordot(candidate_shares, _fit_modes(x, labels, scales), 1)
+    candidate: Mat = np.tensordot(candidate_shares, _fit_modes(x, labels, scales), 1)
     if rows.family == "bernoulli":
         candidate = np.diff(candidate)
     elif candidate.size > model.size:
