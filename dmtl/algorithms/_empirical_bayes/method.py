@@ -13,6 +13,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._mixed._wider_priors import fit_wider_priors
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._alone import MAX_FEATURES
 from dmtl.algorithms._empirical_bayes.common_part import (
@@ -132,7 +133,8 @@ class EmpiricalBayes(Algorithm[State]):
     A task with far less noise than a typical one stays near its local model.
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
-    the local model keeps at least a fifth of the weight.
+    the local model keeps at least a fifth of the weight. With three or more classes a rank finally refits around the
+    mean with 4 to 256 times the variances, and cross-validation weighs these fits; sealed=true omits this step.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,200 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -317,7 +319,14 @@ class EmpiricalBayes(Algorithm[State]):
             state = _adopt_hyperparameters(state, agreed_hyper, task)
         differences[~is_valid] = 0
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
-        return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE_ROUNDS - 1 else state
+        if round_in_stage < STAGE_ROUNDS - 1:
+            return state
+        state = _update_posterior(state, task, fold, self.hedged)
+        # A rank whose first messages came late does not reach the end of its last stage.
+        is_last = state.round >= ROUNDS or ROUNDS - STAGE_ROUNDS <= view.round < ROUNDS
+        if is_last and self.hedged and task.intercepts > 2:
+            state = state._replace(x=each(_mix_in_wider_priors, state, task, fold))
+        return state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
@@ -542,3 +551,15 @@ def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool
     vote = add_information(vote, spectrum, hyper.log_weight_var)
     vote = each(clip_hyperparameters, vote, local_hyper, task.dim, task.has_noise)
     return state._replace(x=model.astype(state.x.dtype), vote=np.array(vote, like=model), cooperation=cooperation)
+
+
+def _mix_in_wider_priors(state: State, task: Likelihood, fold: int) -> Vec:
+    """Return a classifier's model, averaged with its fits under wider priors around the mean of its ``fold``."""
+    if (rows := task._get_observations(keeps_sparse=True)) is None:
+        return state.x
+    hyper = Hyperparameters(*state.relation)
+    log_variances = np.append(np.full(count_features(task), hyper.log_weight_var), hyper.log_intercept_var)
+    mean = hyper.mean_scale * state.common[fold, 0].reshape(-1, task.intercepts)
+    variances = np.square(state.feature_scales) * np.exp(log_variances)
+    share, wider_model = fit_wider_priors(rows, mean, variances, needs_gain=True)  # These fits lack the directions.
+    return (state.x + share * (wider_model.ravel() - state.x)).astype(state.x.dtype)

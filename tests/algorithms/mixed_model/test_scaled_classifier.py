@@ -37,7 +37,7 @@ def mix_with_zero(x, y, layout=np.asarray, **fields):
 def test_cross_validation_finds_no_signal_in_noise():
     """Scales from all rows would favour the features that happen to separate the held-out rows too."""
     x = np.random.default_rng(0).normal(size=(30, 1000))
-    losses = scaled_classifier._cross_validate(x, np.eye(2)[np.arange(30) % 2])
+    losses = scaled_classifier.cross_validate(scaled_classifier.fit_both_classifiers, x, np.eye(2)[np.arange(30) % 2])
     assert losses.min() > 0.9 * 30 * np.log(2)
 
 
@@ -117,6 +117,7 @@ def test_the_mixed_model_keeps_a_part_of_the_candidate_where_tasks_differ(monkey
         tasks = [Softmax().build(Dataset(x[:36], y[:36], x[:0], y[:0], x[36:], y[36:], classes=3)) for x in tables]
         return simulate("complete", tasks, "mixed-model").history["test_loss"][-1].mean()
 
+    monkeypatch.setattr("dmtl._mixed._wider_priors._MAX_WORK", 0)  # Wider priors recover a part of the same gain.
     loss = measure_loss()
     monkeypatch.setattr(
         "dmtl._mixed.alone_by_laplace.mix_in_scaled_classifier",
