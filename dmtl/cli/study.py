@@ -164,6 +164,8 @@ def compute_study(
     _print_unless_quiet(f"{len(runs)} runs, {len(results) + len(reused_runs)} of them done", is_silent)
     for sentence in dict.fromkeys(study_plan.inferences):
         _print_unless_quiet(sentence, is_silent)
+    for warning in get_first_files().describe_unchecked_files() if (results or reused_runs) and not is_silent else ():
+        print_notice(warning, warning=True)
     run = run_on_mpi if mpi else run_once
     ranks = max([study_plan.most_ranks, *(int(run_settings.get("ranks") or 0) for run_settings in runs.values())])
     workers = jobs or max(1, count_workers() // (ranks if mpi else 1))

@@ -286,6 +286,7 @@ def run_study(
         grid = keep_former_keys(folder, study_plan.grid)
         issue_warnings(first_files.describe_code())
         finished_runs = {key: run for key, run in read_finished_runs(folder, grid.settings).items() if run.is_final}
+        issue_warnings(first_files.describe_unchecked_files() if finished_runs else [])
         missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
         log_inferences(prepare_folder(folder, grid, format_version, bool(missing_runs)))
         log_inferences(describe_marked_runs(folder, grid, missing_runs))

@@ -10,13 +10,14 @@ from __future__ import annotations
 import glob
 import hashlib
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cache, lru_cache
 from io import BufferedIOBase, BytesIO
-from os import fstat
+from os import O_RDWR, O_WRONLY, fsdecode, fstat
 from os.path import abspath, expanduser, isdir, isfile, realpath, samestat
 from pathlib import Path
 from typing import Any
@@ -30,7 +31,7 @@ from dmtl.experiment.user_code import is_import_path, list_source_files
 from dmtl.places import forget_edited_files, load_object
 from dmtl.study._single_run import CHANGED_DATA, RESTART_ADVICE, Done, Run
 
-__all__ = ["IMPORTS_SUFFIX", "FirstFiles", "get_first_files", "hash_files", "keep_first_files"]
+__all__ = ["IMPORTS_SUFFIX", "FirstFiles", "get_first_files", "hash_files", "keep_first_files", "note_reading"]
 
 IMPORTS_SUFFIX = re.compile(r"\+[0-9a-f]{16}")
 """The part of a key for code from other folders, and for constants that are set. Releases up to 0.20.0 had none."""
@@ -41,6 +42,9 @@ _NO_DATA = re.compile(r"\.(py|sh|md|tex|pdf|jsonl)$")
 _PLACEHOLDER = re.compile(r"\{(?:task|rank|host)\}")
 _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
 """The pattern that finds FILE.py or package.module in a spec, also where one component is a setting of another."""
+_IS_LOADING = ContextVar("is_loading", default=False)
+_READ_FILES: set[str] = set()
+"""The real paths of the files that sources of data have read in this process. A source may read them only once."""
 
 
 @dataclass
@@ -65,6 +69,14 @@ class FirstFiles:
     """The files of which this process may hold another version."""
     constants: set[str] = field(default_factory=set)
     """A clause on each constant that the program has set."""
+    unchecked_files: set[str] = field(default_factory=set)
+    """The files that count as logs, although a component of the user might read them unseen."""
+
+    def describe_unchecked_files(self) -> list[str]:
+        """Return the warning that is due if stored runs are reused."""
+        files = join_first_items(sorted(self.unchecked_files), 4)
+        advice = "If your code reads one as data, and it has changed, repeat the study with another --out."
+        return [f"these files are taken for logs, and are not checked: {files}. {advice}"] * bool(files)
 
     def describe_code(self) -> list[str]:
         """Return the warnings on code that the runs may use otherwise than its files have it."""
@@ -76,15 +88,20 @@ class FirstFiles:
             f"this program has set {constants}. The runs of that code are kept apart from those with other values."
         ] * bool(constants)
 
-    def hash_each_file(self, path: str) -> dict[str, bytes]:
-        """Return the digests of the files of a path. By-products count only if they are all that may be data."""
-        files = []
+    def hash_each_file(self, path: str, is_own: bool = False) -> dict[str, bytes]:
+        """Return the digests of the files of a path. By-products in a folder count only if they are read as data."""
+        digests = {}
         for match in _find_matches(path):
-            found_files = _list_folder(match) if isdir(match) else [match]
-            tables = self.tables.get(path, ())
-            main_files = [file for file in found_files if not _is_by_product(file) or Path(file) in tables]
-            files += found_files if self.release or all(map(_NO_DATA.search, main_files)) else main_files
-        return {file: _hash_file(file) for file in files}
+            for file in _list_folder(match) if isdir(match) else [match]:
+                is_data = self.release or file == match or not _is_by_product(file)
+                if is_data or Path(file) in self.tables.get(path, ()):
+                    digests[file] = _hash_file(file)
+                elif is_own and not (file.endswith((".pyc", ".ipynb")) or _is_output(file)):
+                    if realpath(file) in _READ_FILES:
+                        digests[file] = _hash_file(file)
+                    else:
+                        self.unchecked_files.add(file)
+        return digests
 
     def watch(self, path: str) -> dict[str, bytes]:
         """Return the first digests of the files of a path. Raise ConfigError if one that runs read has changed."""
@@ -139,6 +156,27 @@ def keep_first_files(first_files: FirstFiles | None = None) -> Iterator[None]:
         yield
     finally:
         _FIRST_FILES.reset(token)
+
+
+@contextmanager
+def note_reading() -> Iterator[None]:
+    """Let the files that Python opens for reading in a ``with`` block count as data, even if they are named like logs."""
+    _install_audit_hook()
+    token = _IS_LOADING.set(True)
+    try:
+        yield
+    finally:
+        _IS_LOADING.reset(token)
+
+
+@cache
+def _install_audit_hook() -> None:
+    def note(event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "open" and _IS_LOADING.get() and not arguments[2] & (O_WRONLY | O_RDWR):
+            with suppress(TypeError, ValueError, OSError):  # A descriptor has no name.
+                _READ_FILES.add(realpath(fsdecode(arguments[0])))
+
+    sys.addaudithook(note)
 
 
 def get_first_files() -> FirstFiles:
@@ -199,7 +237,7 @@ def _hash_path(path: str, first_files: FirstFiles, may_grow: bool) -> bytes:
 
     With ``may_grow``, runs may add files to the folder, as the user's component does by a download.
     """
-    digests = first_files.hash_each_file(path) if may_grow else first_files.watch(path)
+    digests = first_files.hash_each_file(path, is_own=True) if may_grow else first_files.watch(path)
     if may_grow:
         first_files.own_data = digests | first_files.own_data
     if expanduser(path) in digests:
@@ -230,8 +268,12 @@ def _list_tables(path: str, may_read_images: bool = False) -> set[Path]:
 
 def _is_by_product(file: str) -> bool:
     """Return whether a file has the name of a log, a notebook or bytecode, or this process prints to it."""
+    return bool(_BY_PRODUCT.search(file)) or _is_output(file)
+
+
+def _is_output(file: str) -> bool:
     with suppress(OSError):
-        return bool(_BY_PRODUCT.search(file)) or any(samestat(Path(file).stat(), fstat(number)) for number in (1, 2))
+        return any(samestat(Path(file).stat(), fstat(number)) for number in (1, 2))
     return False
 
 

@@ -202,6 +202,7 @@ def test_the_file_to_which_a_study_prints_is_no_data():
     ("names", "options"),
     [
         (["sites/site.out", "sites/README.md"], {"data": "source.py:Sites:root=sites"}),
+        (["sites/site.out", "sites/meta.json"], {"data": "source.py:Sites:root=sites"}),
         (["sites/log.txt", "sites/oak.txt"], {"data": "sites", "target": "y"}),
     ],
 )
@@ -211,6 +212,19 @@ def test_data_with_the_name_of_a_log_count(names, options):
     start(**options)
     write({names[0]: f"{rows}1,1\n"})
     assert start(**options) == 2
+
+
+@pytest.mark.parametrize("table", ["site.out", "site.jsonl"])
+def test_a_log_that_the_source_only_writes_costs_nothing_and_is_named_when_runs_are_reused(table):
+    write({"mine.py": LOGGED["mine.py"], f"sites/{table}": ROWS, "sites/job.out": "", "sites/work.ipynb": ""})
+    write({"source.py": SOURCE.format("with open('sites/job.out', 'a') as log: log.write('.')")})
+    words = [f"--{name}={value}" for name, value in OPTIONS.items()] + ["--over=screen=mine.py:screen", "--seeds=1"]
+    command = ["study", "--data=source.py:Sites:root=sites", *words, "--jobs=1", "--out=kept"]
+    warning = "are not checked: sites/job.out. If"
+    assert [warning in commands.dmtl(*command).stderr for _ in range(2)] == [False, True]
+    with pytest.warns(UserWarning, match=warning):
+        start(data="source.py:Sites:root=sites")
+    assert count_runs() == 2
 
 
 def test_runs_during_which_the_files_of_an_own_source_change_warn_and_are_repeated():
