@@ -91,7 +91,7 @@ def find_runs_beside(first_choice: Path, runs: Mapping[str, Any], format_version
         for folder in _list_folders(first_choice)
         if (folder / GRID_FILE).is_file() and read_format(folder) == format_version
         for key, run in read_finished_runs(folder, runs).items()
-        if not run.has_failed
+        if run.is_final and not run.has_failed
     }
 
 

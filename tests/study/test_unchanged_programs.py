@@ -237,6 +237,16 @@ def test_runs_during_which_the_files_of_an_own_source_change_warn_and_are_repeat
     assert [start(data="source.py:Sites:root=sites") for _ in range(2)] == [2, 0]
 
 
+def test_a_study_without_out_also_repeats_the_runs_whose_data_changed():
+    screen = "import os\ndef screen(rows):\n    os.path.exists('new') and os.replace('new', 'sites/site.csv')\n"
+    write({"mine.py": f"{screen}    return rows[0]", "source.py": SOURCE.format(""), "new": f"{ROWS}1,1\n"})
+    words = [f"--{name}={value}" for name, value in OPTIONS.items()] + ["--over=screen=mine.py:screen", "--seeds=1"]
+    for is_changed in (True, False):
+        write({"sites/site.csv": ROWS})
+        text = commands.dmtl("study", "--data=source.py:Sites:root=sites", *words, "--jobs=1").stderr
+        assert ("2 runs, 0 of them done" in text, "has changed" in text) == (True, is_changed)
+
+
 def test_a_source_that_unpacks_its_archive_computes_each_run_once(monkeypatch):
     write({"mine.py": LOGGED["mine.py"], "packed/site.csv": ROWS})
     write({"source.py": SOURCE.format("shutil.unpack_archive('sites/all.zip', 'sites')")})
