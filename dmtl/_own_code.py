@@ -24,6 +24,8 @@ RUN_SOURCES: dict[str, bytes] = {}
 """The content with which each FILE.py was run."""
 _VERSIONS: dict[str, list[int | None]] = {}
 """For each file, the hash of its content at each import, or None where that content is unknown."""
+FIRST_CONSTANTS: dict[tuple[str, bytes], list[Any]] = {}
+"""For each file and its content, the constants that were set when a study first used it. It may keep their values."""
 _WATCH_START = time.time()
 
 

@@ -24,7 +24,14 @@ from typing import Any
 from uuid import uuid4
 
 from dmtl._inputs.text import join_first_items
-from dmtl._own_code import find_other_version, follow_imports, list_doubtful_files, list_near_files, list_set_constants
+from dmtl._own_code import (
+    FIRST_CONSTANTS,
+    find_other_version,
+    follow_imports,
+    list_doubtful_files,
+    list_near_files,
+    list_set_constants,
+)
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._stored_code import list_import_paths
 from dmtl.experiment.user_code import is_import_path, list_source_files
@@ -228,7 +235,9 @@ def _hash_code(modules: frozenset[str], first_files: FirstFiles) -> tuple[bytes,
     first_files.constants.update(f"{name} = {value!r} in {file}" for file, name, value in constants)
     far_files = {realpath(file): source for file, source in code.items() if realpath(file) not in near_files}
     parts: list[Any] = sorted((Path(file).name, source) for file, source in far_files.items())
-    parts += sorted((Path(file).name, name, repr(value)) for file, name, value in constants)
+    values = sorted((Path(file).name, name, repr(value)) for file, name, value in constants)
+    first_values = [FIRST_CONSTANTS.setdefault(item, values) for item in code.items() if first_files.is_in_process]
+    parts += values + sorted({repr(earlier) for earlier in first_values if earlier != values})
     return digests, f"+{hashlib.sha256(repr(parts).encode()).hexdigest()[:16]}" if parts else ""
 
 

@@ -25,6 +25,7 @@ def restart_interpreter():
     dmtl.places._load_file.cache_clear()
     dmtl._own_code._VERSIONS.clear()
     dmtl._own_code.RUN_SOURCES.clear()
+    dmtl._own_code.FIRST_CONSTANTS.clear()
     for name in ("mine.py", "mine", "project", "project.rules"):
         sys.modules.pop(name, None)
 
@@ -171,6 +172,19 @@ def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(projec
         line_counts.append(len(read_stored_runs(project.folder / "kept")))
     assert (len({*means}), means[3:]) == (3, means[1::-1])
     assert line_counts == [4, 6, 8, 8, 8]
+
+
+@pytest.mark.filterwarnings("ignore:this program has set")
+@pytest.mark.parametrize("value", [0.25, 1.0])
+def test_runs_of_a_file_that_has_copied_an_earlier_value_are_not_taken_for_those_of_a_later_one(project, value):
+    (project.folder / RULES).write_text("K = 1.0")
+    (project.folder / "mine.py").write_text("from project.rules import K\ndef screen(rows): return K * rows[0]")
+    rules = importlib.import_module("project.rules")
+    for rules.K in (0.5, value):
+        old_means = run_study("kept")
+    restart_interpreter()
+    importlib.import_module("project.rules").K = value
+    assert old_means != run_study("kept") == run_study()
 
 
 @pytest.mark.parametrize(

@@ -76,6 +76,7 @@ def restart_interpreter():
     dmtl.places._load_file.cache_clear()
     dmtl._own_code._VERSIONS.clear()
     dmtl._own_code.RUN_SOURCES.clear()
+    dmtl._own_code.FIRST_CONSTANTS.clear()
     for name in [*sys.modules]:
         if name.partition(".")[0] in ("mine", "source", "helper", "lab", "tiny"):
             del sys.modules[name]
