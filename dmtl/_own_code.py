@@ -16,8 +16,9 @@ from contextlib import suppress
 from functools import cache, lru_cache, partial
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
+from numbers import Number
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, NoneType
 from typing import Any, NamedTuple
 
 RUN_SOURCES: dict[str, bytes] = {}
@@ -89,9 +90,10 @@ def list_set_constants(sources: Mapping[str, bytes]) -> list[tuple[str, str, Any
     for file, module in _list_modules(sources).items():
         owners = outlines.values() if "*" in outlines[file].names else [outlines[file]]
         for (owner, name), literal in outlines[file].literals.items():
-            value = getattr(vars(module).get(owner) if owner else module, "__dict__", {}).get(name)
+            value = getattr(vars(module).get(owner) if owner else module, "__dict__", {}).get(name, literal)
+            value = value.item() if type(value).__module__ == "numpy" and isinstance(value, Number) else value
             is_constant = name not in attributes and sum(outline.names[name] for outline in owners) == 1
-            if is_constant and type(value) in (bool, int, float, str) and value != literal:
+            if is_constant and type(value) in (bool, int, float, str, NoneType) and value != literal:
                 constants.append((file, f"{owner}.{name}".lstrip("."), value))
     return constants
 

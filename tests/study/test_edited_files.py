@@ -6,6 +6,7 @@ import os
 import sys
 import warnings
 
+import numpy as np
 import pytest
 
 import dmtl
@@ -164,14 +165,21 @@ def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(projec
     (project.folder / RULES).write_text(f"K = 1.0\nclass Rule:\n    k: float = 1.0\ncentre = lambda x: {name} * x[0]")
     rules = importlib.import_module("project.rules")
     means, line_counts = [], []
-    for value in (1.0, 0.5, 0.25, 0.5, 1.0):
-        exec(f"rules.{name} = {value}", {"rules": rules})
+    for value in (1.0, 0.5, np.float64(0.25), np.float32(0.5), np.int64(1)):
+        exec(f"rules.{name} = value", {"rules": rules, "value": value})
         mean, sentences = run_study_with_warnings()
         assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * (value != 1)
         means.append(mean[0])
         line_counts.append(len(read_stored_runs(project.folder / "kept")))
     assert (len({*means}), means[3:]) == (3, means[1::-1])
     assert line_counts == [4, 6, 8, 8, 8]
+
+
+def test_a_constant_that_is_set_to_none_counts(project):
+    (project.folder / RULES).write_text("K = 0.5\ndef centre(rows): return (K or 1) * rows[0]")
+    means = run_study("kept")
+    sys.modules["project.rules"].K = None
+    assert run_study_with_warnings()[0] != means
 
 
 @pytest.mark.filterwarnings("ignore:this program has set")
