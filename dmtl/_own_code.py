@@ -224,7 +224,7 @@ def _locate(is_former: bool, file: str, level: int, parts: list[str]) -> Iterato
     folders = [str(folder) for folder in Path(file).parents[level - 1 : level]]
     is_loader = parts[0] in ("importlib", "pkgutil") and (is_former or not {"metadata", "resources"} & {*parts})
     if is_loader and Path(file).parent.joinpath("__init__.py").is_file():
-        yield from map(str, Path(file).parent.rglob("*.py"))  # Such a package may import modules by computed names.
+        yield from _list_modules_below(Path(file).parent, is_former)  # It may import them by computed names.
     for index, name in enumerate(parts):
         if name == "*":
             yield from (str(path) for folder in folders for path in Path(folder).glob("*.py"))
@@ -236,6 +236,12 @@ def _locate(is_former: bool, file: str, level: int, parts: list[str]) -> Iterato
             return
         yield from filter(None, [spec.origin])  # A namespace package has no file.
         folders = [*(spec.submodule_search_locations or ())]
+
+
+def _list_modules_below(package: Path, is_former: bool) -> Iterator[str]:
+    for folder, subfolders, names in os.walk(package):
+        subfolders[:] = [name for name in subfolders if is_former or not _is_in_site(f"/{name}/")]
+        yield from (os.path.join(folder, name) for name in names if name.endswith(".py"))
 
 
 def _is_standard(name: str) -> bool:

@@ -294,6 +294,12 @@ def test_only_a_package_that_may_import_by_computed_names_counts_whole(imports, 
     assert start() == count
 
 
+def test_an_environment_inside_a_package_is_no_own_code():
+    write({"__init__.py": "", "mine.py": "import importlib", "parts/rule.py": "", ".venv/lib/site-packages/big.py": ""})
+    files = dmtl._own_code.follow_imports([os.path.abspath("mine.py")])
+    assert {Path(file).name for file in files} == {"__init__.py", "mine.py", "rule.py"}
+
+
 FORMER_STUDIES = {
     "lab": (LAB, {}, "src/lab/robust.py"),
     "target": (TARGET, {}, "src/helper.py"),
