@@ -153,7 +153,7 @@ def find_former_keys(folder: Path, runs: Mapping[str, Any], is_dry: bool = False
     A stored run is compared with the present files once, and then stays until they change. The folder's record has the
     key that each stands for, and for the others the key that 0.21.0 gave them. That is empty for runs of 0.20.0.
     """
-    stored_keys = {key for key, run in read_stored_runs(folder).items() if run.is_final}
+    stored_keys = {key: None for key, run in read_stored_runs(folder).items() if run.is_final}.keys()
     try:
         kept, waiting = map(dict, json.loads(content := (folder / _FORMER_KEYS_FILE).read_bytes()))
     except (OSError, ValueError, TypeError):
@@ -168,13 +168,17 @@ def find_former_keys(folder: Path, runs: Mapping[str, Any], is_dry: bool = False
         candidates[IMPORTS_SUFFIX.sub("", key)].append(key)
     releases = {number: FirstFiles(get_first_files().is_in_process, number) for number in (20, 21)}
 
+    # Once the folder has seen the imported code, unchecked runs stand only for that version of it.
+    first_suffix = next((match[0] for key in (*kept, *stored_keys) if (match := IMPORTS_SUFFIX.search(key))), "")
+
     def compute_former_key(key: str, release: int) -> str:
         with keep_first_files(releases[release]):
             return compute_run_key(runs[key]) + "".join(key.partition("-")[1:])
 
     for key in runs.keys() - stored_keys - kept.keys() if waiting else ():
         for stored_key in candidates.pop(compute_former_key(key, 20), ()):
-            if not (whole_key := waiting.pop(stored_key)) or whole_key == compute_former_key(key, 21):
+            whole_key = waiting.pop(stored_key)
+            if whole_key == compute_former_key(key, 21) if whole_key else first_suffix in key:
                 kept[key] = stored_key
     if needs_record and (record := json.dumps([kept, waiting], sort_keys=True).encode()) != content:
         with translate_write_errors(folder), open_atomically(folder / _FORMER_KEYS_FILE) as file:

@@ -221,7 +221,8 @@ def test_a_counter_in_a_class_is_no_edit(project, owner):
 
 def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(project, capsys):
     options = {"data": "synthetic:rows=9", "ranks": 3, "topology": "complete", "rounds": 2, "screen": "mine.py:screen"}
-    runs = [(("mine", "", ""), options)]
+    runs, later_runs = ([(("mine", "", ""), options | {"seed": seed})] for seed in (0, 1))
+    later_errors = run_board(later_runs, project.folder / "board", 1)
     errors = run_board(runs, project.folder / "board", 1)
     runs_file = project.folder / "board/runs.jsonl"
     runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
@@ -233,6 +234,7 @@ def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(projec
     project.edit(RULES, 1)
     restart_interpreter()
     assert run_board(runs, project.folder / "board", 1) != errors
+    assert run_board(later_runs, project.folder / "board", 1) != later_errors
 
 
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
