@@ -242,7 +242,7 @@ def run_study(
     ------
     ConfigError
         If an argument is invalid. A combination that is refused or diverges only marks its cell. Also if the data
-        change while the study runs, or if Python has imported a module of yours that you have edited since.
+        change while the study runs, or if it loads code of yours that you have edited meanwhile.
     TransportError
         If a run kills its worker. The folder ``out`` then has all other runs; without one, this is a warning.
     DmtlError

@@ -167,7 +167,7 @@ def keep_first_files(first_files: FirstFiles | None = None) -> Iterator[None]:
 
 @contextmanager
 def note_reading() -> Iterator[None]:
-    """Let the files that Python opens for reading in a ``with`` block count as data, even if they are named like logs."""
+    """Let the files that Python opens for reading in a ``with`` block count as data, even those named like logs."""
     _install_audit_hook()
     token = _IS_LOADING.set(True)
     try:

@@ -168,7 +168,7 @@ def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(projec
     for value in (1.0, 0.5, np.float64(0.25), np.float32(0.5), np.int64(1)):
         exec(f"rules.{name} = value", {"rules": rules, "value": value})
         mean, sentences = run_study_with_warnings()
-        assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * (value != 1)
+        assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * bool(value != 1)
         means.append(mean[0])
         line_counts.append(len(read_stored_runs(project.folder / "kept")))
     assert (len({*means}), means[3:]) == (3, means[1::-1])
