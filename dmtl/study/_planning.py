@@ -122,7 +122,7 @@ def plan_study(
     linear_references: dict[str, Mapping[str, Any]] = {}
     has_reference = _is_reference_needed(study)
     cells = list(generate_run_settings(study, format_version, read_options, mpi, inferences))
-    for raw_config in {repr(config.get("data")): config for _, config in cells}.values():
+    for raw_config in {repr(config.get("data")): config for _, config in reversed(cells)}.values():
         if is_import_path(parse_config(raw_config).data["name"]):  # It may first download or unpack its files.
             with note_reading():
                 try_plan(raw_config, [])

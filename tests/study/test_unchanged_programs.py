@@ -248,6 +248,13 @@ def test_a_study_without_out_also_repeats_the_runs_whose_data_changed():
         assert ("2 runs, 0 of them done" in text, "has changed" in text) == (True, is_changed)
 
 
+def test_a_source_that_refuses_the_last_seed_fails_only_those_runs():
+    refusal = "if seed: raise __import__('dmtl').ConfigError('there is only one fold.')"
+    write({"mine.py": LOGGED["mine.py"], "source.py": SOURCE.format(refusal), "sites/site.csv": ROWS})
+    dmtl.run_study({"screen": ["mine.py:screen"]}, data="source.py:Sites:root=sites", seeds=2, out="kept", **OPTIONS)
+    assert sorted(run.has_failed for run in read_stored_runs(Path("kept")).values()) == [False, False, True, True]
+
+
 def test_a_source_that_unpacks_its_archive_computes_each_run_once(monkeypatch):
     write({"mine.py": LOGGED["mine.py"], "packed/site.csv": ROWS})
     write({"source.py": SOURCE.format("shutil.unpack_archive('sites/all.zip', 'sites')")})
