@@ -226,6 +226,7 @@ def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(projec
     errors = run_board(runs, project.folder / "board", 1)
     runs_file = project.folder / "board/runs.jsonl"
     runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
+    (project.folder / "board/former_keys.json").unlink()
     capsys.readouterr()
     assert run_board(runs, project.folder / "board", 1) == errors
     printed = capsys.readouterr().err
