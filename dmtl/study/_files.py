@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from io import BufferedIOBase, BytesIO
-from os import O_RDWR, O_WRONLY, fsdecode, fstat
+from os import O_RDWR, O_WRONLY, fsdecode, fstat, stat
 from os.path import abspath, expanduser, isdir, isfile, realpath, samestat
 from pathlib import Path
 from typing import Any
@@ -282,7 +282,7 @@ def _is_by_product(file: str) -> bool:
 
 def _is_output(file: str) -> bool:
     with suppress(OSError):
-        return any(samestat(Path(file).stat(), fstat(number)) for number in (1, 2))
+        return samestat(status := stat(file), fstat(1)) or samestat(status, fstat(2))
     return False
 
 
@@ -305,7 +305,7 @@ def _hash_file(path: str) -> bytes:
 def _get_version(path: str) -> tuple[int, ...]:
     """Return numbers that change whenever a file is written, or none if it does not exist."""
     with suppress(OSError):
-        status = Path(path).stat()
+        status = stat(path)
         return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
     return ()
 
