@@ -16,7 +16,6 @@ from contextlib import suppress
 from functools import cache, lru_cache, partial
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
-from numbers import Number
 from pathlib import Path
 from types import ModuleType, NoneType
 from typing import Any, NamedTuple
@@ -90,8 +89,9 @@ def list_set_constants(sources: Mapping[str, bytes]) -> list[tuple[str, str, Any
     for file, module in _list_modules(sources).items():
         owners = outlines.values() if "*" in outlines[file].names else [outlines[file]]
         for (owner, name), literal in outlines[file].literals.items():
-            value = getattr(vars(module).get(owner) if owner else module, "__dict__", {}).get(name, literal)
-            value = value.item() if type(value).__module__ == "numpy" and isinstance(value, Number) else value
+            value: Any = getattr(vars(module).get(owner) if owner else module, "__dict__", {}).get(name, literal)
+            is_numpy_scalar = isinstance(value, getattr(sys.modules.get("numpy"), "generic", ()))
+            value = value.item() if is_numpy_scalar else value
             is_constant = name not in attributes and sum(outline.names[name] for outline in owners) == 1
             if is_constant and type(value) in (bool, int, float, str, NoneType) and value != literal:
                 constants.append((file, f"{owner}.{name}".lstrip("."), value))
