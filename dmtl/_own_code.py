@@ -17,13 +17,15 @@ from functools import cache, lru_cache, partial
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, NoneType
 from typing import Any, NamedTuple
 
 RUN_SOURCES: dict[str, bytes] = {}
 """The content with which each FILE.py was run."""
 _VERSIONS: dict[str, list[int | None]] = {}
 """For each file, the hash of its content at each import, or None where that content is unknown."""
+FIRST_CONSTANTS: dict[tuple[str, bytes], list[Any]] = {}
+"""For each file and its content, the constants that were set when a study first used it. It may keep their values."""
 _WATCH_START = time.time()
 
 
@@ -87,9 +89,11 @@ def list_set_constants(sources: Mapping[str, bytes]) -> list[tuple[str, str, Any
     for file, module in _list_modules(sources).items():
         owners = outlines.values() if "*" in outlines[file].names else [outlines[file]]
         for (owner, name), literal in outlines[file].literals.items():
-            value = getattr(vars(module).get(owner) if owner else module, "__dict__", {}).get(name)
+            value: Any = getattr(vars(module).get(owner) if owner else module, "__dict__", {}).get(name, literal)
+            is_numpy_scalar = isinstance(value, getattr(sys.modules.get("numpy"), "generic", ()))
+            value = value.item() if is_numpy_scalar else value
             is_constant = name not in attributes and sum(outline.names[name] for outline in owners) == 1
-            if is_constant and type(value) in (bool, int, float, str) and value != literal:
+            if is_constant and type(value) in (bool, int, float, str, NoneType) and value != literal:
                 constants.append((file, f"{owner}.{name}".lstrip("."), value))
     return constants
 
@@ -220,7 +224,7 @@ def _locate(is_former: bool, file: str, level: int, parts: list[str]) -> Iterato
     folders = [str(folder) for folder in Path(file).parents[level - 1 : level]]
     is_loader = parts[0] in ("importlib", "pkgutil") and (is_former or not {"metadata", "resources"} & {*parts})
     if is_loader and Path(file).parent.joinpath("__init__.py").is_file():
-        yield from map(str, Path(file).parent.rglob("*.py"))  # Such a package may import modules by computed names.
+        yield from _list_modules_below(Path(file).parent, is_former)  # It may import them by computed names.
     for index, name in enumerate(parts):
         if name == "*":
             yield from (str(path) for folder in folders for path in Path(folder).glob("*.py"))
@@ -232,6 +236,12 @@ def _locate(is_former: bool, file: str, level: int, parts: list[str]) -> Iterato
             return
         yield from filter(None, [spec.origin])  # A namespace package has no file.
         folders = [*(spec.submodule_search_locations or ())]
+
+
+def _list_modules_below(package: Path, is_former: bool) -> Iterator[str]:
+    for folder, subfolders, names in os.walk(package):
+        subfolders[:] = [name for name in subfolders if is_former or not _is_in_site(f"/{name}/")]
+        yield from (os.path.join(folder, name) for name in names if name.endswith(".py"))
 
 
 def _is_standard(name: str) -> bool:

@@ -6,6 +6,7 @@ import os
 import sys
 import warnings
 
+import numpy as np
 import pytest
 
 import dmtl
@@ -25,6 +26,7 @@ def restart_interpreter():
     dmtl.places._load_file.cache_clear()
     dmtl._own_code._VERSIONS.clear()
     dmtl._own_code.RUN_SOURCES.clear()
+    dmtl._own_code.FIRST_CONSTANTS.clear()
     for name in ("mine.py", "mine", "project", "project.rules"):
         sys.modules.pop(name, None)
 
@@ -163,14 +165,34 @@ def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(projec
     (project.folder / RULES).write_text(f"K = 1.0\nclass Rule:\n    k: float = 1.0\ncentre = lambda x: {name} * x[0]")
     rules = importlib.import_module("project.rules")
     means, line_counts = [], []
-    for value in (1.0, 0.5, 0.25, 0.5, 1.0):
-        exec(f"rules.{name} = {value}", {"rules": rules})
+    for value in (1.0, 0.5, np.float64(0.25), np.float32(0.5), np.int64(1)):
+        exec(f"rules.{name} = value", {"rules": rules, "value": value})
         mean, sentences = run_study_with_warnings()
-        assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * (value != 1)
+        assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * bool(value != 1)
         means.append(mean[0])
         line_counts.append(len(read_stored_runs(project.folder / "kept")))
     assert (len({*means}), means[3:]) == (3, means[1::-1])
     assert line_counts == [4, 6, 8, 8, 8]
+
+
+def test_a_constant_that_is_set_to_none_counts(project):
+    (project.folder / RULES).write_text("K = 0.5\ndef centre(rows): return (K or 1) * rows[0]")
+    means = run_study("kept")
+    sys.modules["project.rules"].K = None
+    assert run_study_with_warnings()[0] != means
+
+
+@pytest.mark.filterwarnings("ignore:this program has set")
+@pytest.mark.parametrize("value", [0.25, 1.0])
+def test_runs_of_a_file_that_has_copied_an_earlier_value_are_not_taken_for_those_of_a_later_one(project, value):
+    (project.folder / RULES).write_text("K = 1.0")
+    (project.folder / "mine.py").write_text("from project.rules import K\ndef screen(rows): return K * rows[0]")
+    rules = importlib.import_module("project.rules")
+    for rules.K in (0.5, value):
+        old_means = run_study("kept")
+    restart_interpreter()
+    importlib.import_module("project.rules").K = value
+    assert old_means != run_study("kept") == run_study()
 
 
 @pytest.mark.parametrize(
@@ -199,10 +221,12 @@ def test_a_counter_in_a_class_is_no_edit(project, owner):
 
 def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(project, capsys):
     options = {"data": "synthetic:rows=9", "ranks": 3, "topology": "complete", "rounds": 2, "screen": "mine.py:screen"}
-    runs = [(("mine", "", ""), options)]
+    runs, later_runs = ([(("mine", "", ""), options | {"seed": seed})] for seed in (0, 1))
+    later_errors = run_board(later_runs, project.folder / "board", 1)
     errors = run_board(runs, project.folder / "board", 1)
     runs_file = project.folder / "board/runs.jsonl"
     runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
+    (project.folder / "board/former_keys.json").unlink()
     capsys.readouterr()
     assert run_board(runs, project.folder / "board", 1) == errors
     printed = capsys.readouterr().err
@@ -211,6 +235,7 @@ def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(projec
     project.edit(RULES, 1)
     restart_interpreter()
     assert run_board(runs, project.folder / "board", 1) != errors
+    assert run_board(later_runs, project.folder / "board", 1) != later_errors
 
 
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):

@@ -76,6 +76,7 @@ def restart_interpreter():
     dmtl.places._load_file.cache_clear()
     dmtl._own_code._VERSIONS.clear()
     dmtl._own_code.RUN_SOURCES.clear()
+    dmtl._own_code.FIRST_CONSTANTS.clear()
     for name in [*sys.modules]:
         if name.partition(".")[0] in ("mine", "source", "helper", "lab", "tiny"):
             del sys.modules[name]
@@ -202,6 +203,7 @@ def test_the_file_to_which_a_study_prints_is_no_data():
     ("names", "options"),
     [
         (["sites/site.out", "sites/README.md"], {"data": "source.py:Sites:root=sites"}),
+        (["sites/site.out", "sites/meta.json"], {"data": "source.py:Sites:root=sites"}),
         (["sites/log.txt", "sites/oak.txt"], {"data": "sites", "target": "y"}),
     ],
 )
@@ -213,6 +215,19 @@ def test_data_with_the_name_of_a_log_count(names, options):
     assert start(**options) == 2
 
 
+@pytest.mark.parametrize("table", ["site.out", "site.jsonl"])
+def test_a_log_that_the_source_only_writes_costs_nothing_and_is_named_when_runs_are_reused(table):
+    write({"mine.py": LOGGED["mine.py"], f"sites/{table}": ROWS, "sites/job.out": "", "sites/work.ipynb": ""})
+    write({"source.py": SOURCE.format("with open('sites/job.out', 'a') as log: log.write('.')")})
+    words = [f"--{name}={value}" for name, value in OPTIONS.items()] + ["--over=screen=mine.py:screen", "--seeds=1"]
+    command = ["study", "--data=source.py:Sites:root=sites", *words, "--jobs=1", "--out=kept"]
+    warning = "are not checked: sites/job.out. If"
+    assert [warning in commands.dmtl(*command).stderr for _ in range(2)] == [False, True]
+    with pytest.warns(UserWarning, match=warning):
+        start(data="source.py:Sites:root=sites")
+    assert count_runs() == 2
+
+
 def test_runs_during_which_the_files_of_an_own_source_change_warn_and_are_repeated():
     screen = "import os\ndef screen(rows):\n    os.path.exists('new') and os.replace('new', 'sites/site.csv')\n"
     write({"mine.py": f"{screen}    return rows[0]", "source.py": SOURCE.format("")})
@@ -221,6 +236,23 @@ def test_runs_during_which_the_files_of_an_own_source_change_warn_and_are_repeat
         start(data="source.py:Sites:root=sites")
     write({"sites/site.csv": ROWS})
     assert [start(data="source.py:Sites:root=sites") for _ in range(2)] == [2, 0]
+
+
+def test_a_study_without_out_also_repeats_the_runs_whose_data_changed():
+    screen = "import os\ndef screen(rows):\n    os.path.exists('new') and os.replace('new', 'sites/site.csv')\n"
+    write({"mine.py": f"{screen}    return rows[0]", "source.py": SOURCE.format(""), "new": f"{ROWS}1,1\n"})
+    words = [f"--{name}={value}" for name, value in OPTIONS.items()] + ["--over=screen=mine.py:screen", "--seeds=1"]
+    for is_changed in (True, False):
+        write({"sites/site.csv": ROWS})
+        text = commands.dmtl("study", "--data=source.py:Sites:root=sites", *words, "--jobs=1").stderr
+        assert ("2 runs, 0 of them done" in text, "has changed" in text) == (True, is_changed)
+
+
+def test_a_source_that_refuses_the_last_seed_fails_only_those_runs():
+    refusal = "if seed: raise __import__('dmtl').ConfigError('there is only one fold.')"
+    write({"mine.py": LOGGED["mine.py"], "source.py": SOURCE.format(refusal), "sites/site.csv": ROWS})
+    dmtl.run_study({"screen": ["mine.py:screen"]}, data="source.py:Sites:root=sites", seeds=2, out="kept", **OPTIONS)
+    assert sorted(run.has_failed for run in read_stored_runs(Path("kept")).values()) == [False, False, True, True]
 
 
 def test_a_source_that_unpacks_its_archive_computes_each_run_once(monkeypatch):
@@ -267,6 +299,12 @@ def test_only_a_package_that_may_import_by_computed_names_counts_whole(imports, 
     start()
     write({"src/lab/plots.py": "COLOUR = 'blue'"})
     assert start() == count
+
+
+def test_an_environment_inside_a_package_is_no_own_code():
+    write({"__init__.py": "", "mine.py": "import importlib", "parts/rule.py": "", ".venv/lib/site-packages/big.py": ""})
+    files = dmtl._own_code.follow_imports([os.path.abspath("mine.py")])
+    assert {Path(file).name for file in files} == {"__init__.py", "mine.py", "rule.py"}
 
 
 FORMER_STUDIES = {
