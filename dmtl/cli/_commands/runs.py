@@ -13,6 +13,8 @@ from dmtl.cli.options import Sectioned, add_experiment_options, make_settings_re
 
 __all__ = ["print_plan", "rejoin", "report", "run", "timeline", "unpack", "watch"]
 
+_PLOT_KINDS = ("convergence", "gap", "relations", "features", "trust", "scaling", "breakdown", "spectral-gap")
+
 
 @click.command(cls=Sectioned)
 @add_experiment_options
@@ -120,8 +122,9 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic on
     "--plot",
     "plots",
     multiple=True,
-    type=_PlotKind(["convergence", "gap", "relations", "features", "trust", "scaling", "breakdown", "spectral-gap"]),
-    help="Write this figure as PNG and PDF, and its numbers as CSV. May be repeated.",
+    type=_PlotKind(_PLOT_KINDS),
+    metavar="KIND",
+    help=f"Write a figure as PNG and PDF, and its numbers as CSV: {', '.join(_PLOT_KINDS)}. May be repeated.",
 )
 @click.option(
     "--figure",
