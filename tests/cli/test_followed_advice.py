@@ -113,7 +113,21 @@ def test_a_fit_of_a_frame_says_why_it_cannot_be_resumed_and_exports_without_a_ra
 def test_a_converged_pdmm_is_not_called_worse_than_untrained():
     trained = call("run --ranks 16 --topology complete --no-baseline --algorithm pdmm --out run")
     report = call("report run")
-    assert "untrained" not in trained.stderr + report.stderr + report.stdout
+    assert "loss rose" not in trained.stderr + report.stderr + report.stdout
+
+
+def test_the_report_warns_of_a_pdmm_that_has_not_converged():
+    assert "not converged" in call("run --ranks 6 --rounds 30 --algorithm pdmm:rho=100 --out run").stderr
+    assert "had not converged" in call("report run").stderr
+
+
+@pytest.mark.parametrize(("sigma", "is_ruined"), [(1, False), (100, True)])
+def test_a_pdmm_that_an_attack_has_ruined_gets_a_warning_without_twin_and_test_rows(sigma, is_ruined):
+    attack = f"--byzantine 1 --attack gaussian:sigma={sigma} --no-twin --force"
+    trained = call(f"run --ranks 6 --rounds 60 --test 0 --algorithm pdmm {attack} --out run")
+    for text in (trained.stderr, call("report run").stderr):
+        assert ("the mean training loss rose" in text) == is_ruined
+        assert "untrained" not in text
 
 
 @pytest.mark.parametrize(

@@ -68,6 +68,8 @@ __all__ = [
 
 _MAX_LOSS_RATIO = 2.0
 """A run gets a warning if its mean loss grows by more than this factor. A smaller rise may be mini-batch noise."""
+_MAX_FITTED_LOSS_RATIO = 100.0
+"""The same factor for an attacked run that starts at local fits, whose losses rise anyway when the ranks agree."""
 TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "seed", "ranks", "shared_rows")
 """The settings that two runs must share for their errors to be on the same tasks and test rows."""
 TRAINING_SETTINGS = ("held_out", "standardise")
@@ -259,11 +261,14 @@ def describe_loss_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, 
     if not losses or any(map(config.get, ("stream", "start_from", "personalise"))) or not _is_minimising_loss(config):
         return ""
     first_loss, last_loss = (sum(column) / len(losses) for column in zip(*losses, strict=True))
-    if not 0 < _MAX_LOSS_RATIO * first_loss < last_loss:
+    is_fitted = (config.get("algorithm") or {}).get("name") == "pdmm"  # It starts at the fit of each rank's own rows.
+    max_ratio = (_MAX_FITTED_LOSS_RATIO if has_active_attack(config) else inf) if is_fitted else _MAX_LOSS_RATIO
+    if not 0 < max_ratio * first_loss < last_loss:
         return ""
     rise = f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}"
     advice = advise_on_growth(config) or SHORTER_STEPS
-    return add_remedy(f"{rise}, so the models are worse than untrained ones.", Change.OTHER, advice)
+    conclusion = "." if is_fitted else ", so the models are worse than untrained ones."
+    return add_remedy(rise + conclusion, Change.OTHER, advice)
 
 
 def _describe_privacy(run: Run) -> str:
@@ -282,11 +287,11 @@ def _is_minimising_loss(config: Mapping[str, Any]) -> bool:
     """Return whether the method of a run lowers the training loss.
 
     One that plans its own rounds does not, as it takes a posterior mean. Nor does a screened variant, or 'laplacian'
-    with strength=auto, or 'dsml' and 'pdmm', which start at models that fit each rank's own rows.
+    with strength=auto, or 'dsml', which starts at a fitted model and then drops features.
     """
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
-    if name in ("dsml", "pdmm") or (name == "laplacian" and config["algorithm"].get("strength") == "auto"):
+    if name == "dsml" or (name == "laplacian" and config["algorithm"].get("strength") == "auto"):
         return False
     is_builtin = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports no user code.
     method = find_component("algorithm", str(name)) if is_builtin else object
