@@ -174,3 +174,10 @@ def test_a_late_rank_may_be_any_task_of_shared_processes(shared_job):
 def test_a_job_prints_its_configuration_once(mpirun):
     done = mpirun(2, "-m", "dmtl", "run", "--print-config")
     assert (done.returncode, done.stdout) == (0, call("run --print-config").stdout)
+
+
+def test_a_script_in_any_task_of_a_job_step_gets_its_configuration(monkeypatch):
+    expected = call("run --print-config").stdout
+    monkeypatch.setenv("SLURM_PROCID", "2")
+    monkeypatch.setenv("SLURM_STEP_NUM_TASKS", "4")
+    assert call("run --print-config").stdout == expected

@@ -46,9 +46,10 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     gc.enable()
     read_settings = make_settings_reader(flags, quiet)
     if print_config:
-        from dmtl.runtime.mpi.world import detect_launcher
+        from dmtl.runtime.mpi.launchers import detect_launcher, is_child_of_launcher
 
-        return 0 if detect_launcher().rank else print_plan(read_settings())
+        # A job prints it once. A script in one of its tasks, such as run_mpi.sh, needs an answer of its own.
+        return 0 if detect_launcher().rank and is_child_of_launcher() else print_plan(read_settings())
     is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
     return start_run(read_settings, quiet, flags.get("resume") or "", _suggest_mpi_command, is_forced)
 
