@@ -134,7 +134,8 @@ class EmpiricalBayes(Algorithm[State]):
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
     the local model keeps at least a fifth of the weight. With three or more classes a rank finally refits around the
-    mean with 4 to 256 times the variances, and cross-validation weighs these fits; sealed=true omits this step.
+    mean with 4 to 256 times the variances, and cross-validation can give these fits all the weight. A longer run renews
+    that model in rounds 85, 120, 170, 240 and so on. sealed=true omits this step.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,200 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -321,12 +322,15 @@ class EmpiricalBayes(Algorithm[State]):
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
         if round_in_stage < STAGE_ROUNDS - 1:
             return state
+        previous_model = state.x
         state = _update_posterior(state, task, fold, self.hedged)
         # A rank whose first messages came late does not reach the end of its last stage.
         is_last = state.round >= ROUNDS or ROUNDS - STAGE_ROUNDS <= view.round < ROUNDS
-        if is_last and self.hedged and task.intercepts > 2:
-            state = state._replace(x=each(_mix_in_wider_priors, state, task, fold))
-        return state
+        if not (is_last and self.hedged and task.intercepts > 2):
+            return state
+        if state.round > ROUNDS and not _is_renewal_due(state.round):
+            return state._replace(x=previous_model)
+        return state._replace(x=each(_mix_in_wider_priors, state, task, fold))
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
@@ -551,6 +555,15 @@ def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool
     vote = add_information(vote, spectrum, hyper.log_weight_var)
     vote = each(clip_hyperparameters, vote, local_hyper, task.dim, task.has_noise)
     return state._replace(x=model.astype(state.x.dtype), vote=np.array(vote, like=model), cooperation=cooperation)
+
+
+def _is_renewal_due(round: int) -> bool:
+    """Return whether a stage after the last planned one refits the wider priors, which can cost more than 60 rounds.
+
+    They are refitted whenever the rounds have grown by sqrt(2), so that a test of convergence, which looks at the last
+    third of a run, always sees a renewal.
+    """
+    return (round**2 // ROUNDS**2).bit_length() > ((round - STAGE_ROUNDS) ** 2 // ROUNDS**2).bit_length()
 
 
 def _mix_in_wider_priors(state: State, task: Likelihood, fold: int) -> Vec:

@@ -184,3 +184,15 @@ def test_empirical_bayes_takes_the_step_once_also_after_a_late_start(monkeypatch
     result = dmtl.simulate("complete", [build_task(draw_task(20, seed=seed)) for seed in range(3)], algorithm)
     assert calls == [True] * 3 * steps
     assert np.allclose(result.models, MEAN.ravel()) == bool(steps)
+
+
+def test_a_long_run_of_empirical_bayes_renews_its_wider_fits_only_once_in_each_last_third(monkeypatch):
+    calls = []
+    monkeypatch.setattr(
+        "dmtl.algorithms._empirical_bayes.method.fit_wider_priors",
+        lambda *arguments, needs_gain: calls.append(needs_gain) or (0.5, MEAN),
+    )
+    tasks = [build_task(draw_task(20, seed=seed)) for seed in range(2)]
+    losses = dmtl.simulate("complete", tasks, "empirical-bayes", rounds=130, every=1).history["test_loss"][:, 0]
+    assert len(calls) == 2 * 3
+    assert (np.flatnonzero(np.diff(losses[55:])) + 56).tolist() == [60, 85, 120]
