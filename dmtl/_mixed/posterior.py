@@ -199,6 +199,7 @@ def _fit_batch(
         covariances = covariances + move[:, :, None] * move[:, None, :]
     # A wider prior has no evidence by which to shorten its move, so it needs a trusted majority and no likelier camp.
     may_widen = is_last and is_trusting and design.family == "categorical" and design.has_intercept
+    may_widen &= design.random is None  # A user who names the random effects wants the others to be common.
     if may_widen and priors[0].has_majority and not log_evidence[0, 1:].argmax():
         contrasts = make_class_contrasts(design.scores + 1)
         variances = np.diag(priors[0].between + priors[0].uncertainty).reshape(design.features, -1).mean(axis=1)

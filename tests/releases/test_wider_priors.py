@@ -37,7 +37,7 @@ def run(*arguments):
         ("empirical-bayes", 3, True),
         ("auto", 2, False),
         ("auto:trust_majority=false", 3, False),
-        ("mixed-model:random=1,robust=false", 3, False),
+        ("mixed-model:random=1", 3, False),
         ("auto:summaries=false", 3, False),
         ("laplacian:strength=auto", 3, False),
     ],

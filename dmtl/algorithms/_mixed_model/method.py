@@ -28,7 +28,7 @@ class MixedModel(Method):
     that prior. It falls back on learning alone where its rows contradict the prior, and limits its move where clusters
     of tasks, rejections or a cut in the graph make the majority unreliable. S is a variance for each column plus the
     principal axes of the tasks' deviations. With three or more classes, a rank that trusts the majority finally refits
-    around m with 4 to 256 times the variances, and cross-validation weighs these fits.
+    around m with 4 to 256 times the variances, and cross-validation weighs these fits; random=COLUMNS omits this step.
 
     Of many tasks, all ranks fit one random sample: at least 120 tasks, a million numbers of summaries, and 240 rows for
     each parameter, or 80 for classes. 'dmtl fit', a formula, random and certify take a sample only beyond 128 MB of

@@ -163,10 +163,9 @@ def _began_without_wider_priors(plan: Plan) -> bool:
     method = plan.config.algorithm
     is_earlier = get_true_format(plan.config) < 20 or plan.config.planning.may_widen_priors is False
     is_trusting = _has_method(plan, "mixed-model") and method.get("trust_majority", True)
-    is_classical = method.get("random") and not method.get("robust", True)
     return (
         is_earlier
-        and ((is_trusting and not is_classical) or _is_hedged_bayes(plan))
+        and ((is_trusting and not method.get("random")) or _is_hedged_bayes(plan))
         and _get_own_task(plan).intercepts > 2
     )
 

@@ -143,6 +143,10 @@ def test_the_mixed_model_takes_the_step_only_at_the_end_and_with_a_trusted_major
     assert not has_taken(fit_mixed_model(rows, make_prior(-MEAN, rivals=(make_prior(),))), wider_model)
 
 
+def test_slopes_that_the_user_leaves_out_of_the_random_effects_get_no_wider_prior(wider_model):
+    assert not has_taken(fit_mixed_model(draw_task(60, spread=1.0), make_prior(), random=(FEATURES,)), wider_model)
+
+
 def test_intervals_allow_for_the_model_before_the_step(wider_model):
     before, after = (fit_mixed_model(draw_task(60), make_prior(), is_last=is_last) for is_last in (False, True))
     move = after.model - before.model
