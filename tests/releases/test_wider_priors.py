@@ -2,6 +2,7 @@
 
 import tomllib
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -49,6 +50,11 @@ def test_only_settings_without_the_stored_value_name_the_step(tmp_path, algorith
     assert not describe_correction(dmtl.plan(dmtl.load(tomllib.loads(text))))
     text = text.replace(STORED_VALUE, "")
     assert (WORDS in describe_correction(dmtl.plan(dmtl.load(tomllib.loads(text))))) == is_affected
+
+
+def test_a_complete_dictionary_from_python_is_no_stored_run():
+    settings = msgspec.to_builtins(dmtl.load({"task": "softmax", "algorithm": "mixed-model"}))
+    assert dmtl.load(settings).planning.may_widen_priors is None
 
 
 @pytest.mark.long

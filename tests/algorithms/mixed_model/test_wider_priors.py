@@ -1,5 +1,7 @@
 """The last step of classifiers, in which cross-validation may choose a wider prior."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 from scipy.sparse import csr_array
@@ -60,8 +62,17 @@ def test_rows_widen_a_prior_that_is_too_narrow(count):
 
 
 def test_a_wider_prior_needs_a_lead():
-    share, _ = fit_wider_priors(draw_task(60), MEAN, VARIANCES * 1e-12)  # All widths give the same model.
-    assert share < 4 / (4 + np.exp(3.5 / 2)) + 1e-6
+    share, _ = fit_wider_priors(draw_task(60, spread=0.0), MEAN, VARIANCES * 1e-12)  # All widths give the same model.
+    assert share == pytest.approx(4 / (4 + np.exp(3.5 / 2)), abs=1e-4)
+
+
+def test_a_small_gain_counts_by_its_tempered_likelihood_ratio(monkeypatch):
+    def cross_validate(fit, x, labels):
+        return np.array([10.0, 8.0, 9.0, 9.0, 9.0] if fit != scaled_classifier.fit_both_classifiers else [20.0])
+
+    monkeypatch.setattr(scaled_classifier, "cross_validate", cross_validate)
+    full, discounted = (fit_wider_priors(draw_task(40), MEAN, VARIANCES, needs_gain)[0] for needs_gain in (False, True))
+    assert discounted / full == pytest.approx(1 - np.exp(-1))
 
 
 def test_empirical_bayes_keeps_its_model_unless_widening_gains():
@@ -83,6 +94,19 @@ def test_the_fits_are_posterior_modes(monkeypatch):
     for width, mode in zip([1, 4, 16, 64, 256], modes, strict=True):
         gradient = rows.x.T @ (labels - softmax(rows.x @ mode, axis=1))
         np.testing.assert_allclose(mode - MEAN, width * VARIANCES[:, None] / 100 * gradient, atol=1e-3)
+
+
+def test_the_default_steps_come_close_to_the_modes(monkeypatch):
+    rows = draw_task(60)
+    arguments = MEAN, np.sqrt(VARIANCES), rows.x[:, :-1], np.eye(3)[rows.y]
+    modes = _wider_priors._fit_widths(*arguments)
+    monkeypatch.setattr(_wider_priors, "_STEPS", 2000)
+    assert np.linalg.norm(modes - (exact := _wider_priors._fit_widths(*arguments))) < 0.1 * np.linalg.norm(exact - MEAN)
+
+
+def test_a_failed_decomposition_leaves_the_step_out(monkeypatch):
+    monkeypatch.setattr(scaled_classifier, "find_axes", lambda *arguments: np.linalg.inv(np.zeros((2, 2))))
+    assert fit_wider_priors(draw_task(40), MEAN, VARIANCES)[0] == 0
 
 
 def test_sparse_rows_give_the_same_result():
@@ -145,6 +169,26 @@ def test_the_mixed_model_takes_the_step_only_at_the_end_and_with_a_trusted_major
 
 def test_slopes_that_the_user_leaves_out_of_the_random_effects_get_no_wider_prior(wider_model):
     assert not has_taken(fit_mixed_model(draw_task(60, spread=1.0), make_prior(), random=(FEATURES,)), wider_model)
+
+
+def test_the_mixed_model_also_widens_its_uncertainty_about_the_mean(monkeypatch):
+    calls = []
+    monkeypatch.setattr("dmtl._mixed.posterior.fit_wider_priors", lambda *given: calls.append(given) or (0.0, MEAN))
+    fit_mixed_model(draw_task(60, spread=1.0), make_prior(uncertainty=0.01 * np.eye(42)))
+    np.testing.assert_allclose(calls[0][2], VARIANCES + 0.01)
+
+
+def test_empirical_bayes_widens_the_scaled_prior_of_the_fold_that_lacks_its_rows(monkeypatch):
+    from dmtl.algorithms._empirical_bayes import method
+
+    calls = []
+    monkeypatch.setattr(method, "fit_wider_priors", lambda *given, needs_gain: calls.append(given) or (0.0, MEAN))
+    hyper = method.Hyperparameters(*np.zeros(8))._replace(mean_scale=0.5, log_weight_var=np.log(3.0))
+    common = np.array([[-MEAN.ravel()], [MEAN.ravel()]])
+    state = SimpleNamespace(x=MEAN.ravel(), relation=hyper, common=common, feature_scales=np.sqrt(VARIANCES))
+    method._mix_in_wider_priors(state, build_task(draw_task(20)), 1)
+    np.testing.assert_allclose(calls[0][1], MEAN / 2)
+    np.testing.assert_allclose(calls[0][2], VARIANCES * np.append(np.full(FEATURES, 3.0), 1.0))
 
 
 def test_intervals_allow_for_the_model_before_the_step(wider_model):
