@@ -101,7 +101,7 @@ def test_the_default_steps_come_close_to_the_modes(monkeypatch):
     arguments = MEAN, np.sqrt(VARIANCES), rows.x[:, :-1], np.eye(3)[rows.y]
     modes = _wider_priors._fit_widths(*arguments)
     monkeypatch.setattr(_wider_priors, "_STEPS", 2000)
-    assert np.linalg.norm(modes - (exact := _wider_priors._fit_widths(*arguments))) < 0.1 * np.linalg.norm(exact - MEAN)
+    assert np.linalg.norm(modes - (exact := _wider_priors._fit_widths(*arguments))) < np.linalg.norm(exact - MEAN) / 200
 
 
 def test_a_failed_decomposition_leaves_the_step_out(monkeypatch):
