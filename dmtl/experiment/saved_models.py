@@ -234,7 +234,7 @@ def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None
         with suppress(OSError, ValueError, RecursionError):
             settings = tomllib.loads(read_text(root / "config.toml"))
         if "shift" in settings:
-            raise NeverStoredError(f"{folder} has no trained models, since --shift stores none. Train without it.")
+            raise NeverStoredError(f"{folder} has no models, since a run with a shift stores none. Train without it.")
         reasons = files.describe_outdated_models() or files.describe_other_runs()
         raise ResultsError(
             f"{folder} has no trained models. Give the folder of a run that has ended."

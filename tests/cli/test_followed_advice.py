@@ -90,7 +90,7 @@ def test_a_formula_without_a_grouping_term_takes_any_method():
 
 def test_a_finished_folder_is_not_called_unfinished():
     call(f"run --data sites.csv {COLUMNS} --shift noise --rounds 3 --out run")
-    assert "--shift stores none" in call("predict run sites.csv", 2).stderr
+    assert "a run with a shift stores none" in call("predict run sites.csv", 2).stderr
     with pytest.raises(ResultsError):
         load("run").predict(pd.read_csv("sites.csv"))
     call(f"{FIT} {COLUMNS}")
