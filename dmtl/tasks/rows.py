@@ -11,7 +11,7 @@ import math
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
 from hashlib import sha1
 from typing import Any, NamedTuple, Self, cast
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Self, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.values import Batched, number
+from dmtl.core._batched.values import Batched, BatchError, number
 from dmtl.core._classifier import Classifier
 from dmtl.core._component import default
 from dmtl.core.errors import ConfigError
@@ -208,6 +208,8 @@ class RowTask(Windowed):
 
         Values that were computed from all training rows, such as the smoothness, are not updated.
         """
+        if not is_dataclass(type(self)):  # A batch stands in for its tasks.
+            raise BatchError("each task makes its own window")
         return replace(
             self, parts=self.parts._replace(train=select_rows(self.parts.train, slice(first, last)), half=None)
         )

@@ -181,3 +181,9 @@ def test_a_script_in_any_task_of_a_job_step_gets_its_configuration(monkeypatch):
     monkeypatch.setenv("SLURM_PROCID", "2")
     monkeypatch.setenv("SLURM_STEP_NUM_TASKS", "4")
     assert call("run --print-config").stdout == expected
+
+
+def test_check_gives_a_plain_reason_why_the_windows_of_a_stream_are_not_batched():
+    printed = call("check --ranks 8 --stream 2 --step-size 0.05").stdout
+    assert "each task makes its own window" in " ".join(printed.split())
+    assert "Error" not in printed
