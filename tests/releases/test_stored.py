@@ -143,7 +143,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.15.0")["runs"]) == set(known("0.14.0")["runs"]) == {*known("0.13.0")["runs"], *STREAM_RUNS}
     assert set(known("0.16.0")["runs"]) == {*known("0.15.0")["runs"], *CLIPPED_RUNS}
     assert set(known("0.17.0")["runs"]) == {*known("0.16.0")["runs"], *TOLERANT_RUNS}
-    assert all(set(known(f"0.{minor}.0")["runs"]) == set(known("0.17.0")["runs"]) for minor in (18, 19, 20, 21))
+    assert all(set(known(f"0.{minor}.0")["runs"]) == set(known("0.17.0")["runs"]) for minor in (18, 19, 20, 21, 22))
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
