@@ -32,7 +32,7 @@ REFUSED = [
     ({"algorithm": "gradient-tracking", "topology": "star", "weights": "uniform"}, "uniform star --weights"),
     ({"algorithm": "gradient-tracking", "weights": "uniform", "time_varying": "matching"}, "uniform --weights"),
     # method and links
-    ({"algorithm": "pdmm", "link": "age=2"}, "pdmm age=2 --transport"),
+    ({"algorithm": "pdmm", "link": "age=2"}, "pdmm age=2 without age"),
     ({"algorithm": "pdmm", "transport": "async"}, "pdmm async --transport"),
     ({"algorithm": "smtl", "splits": ["0-2|3-5@1-2"]}, "smtl split diffusion"),
     ({"algorithm": "smtl", "link": "drop=0.1"}, "smtl drop=0.1 diffusion"),

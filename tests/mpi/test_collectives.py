@@ -74,7 +74,8 @@ def test_a_rank_sends_all_others_little_more_than_its_means_and_variances(twin, 
     assert done.returncode == 0, done.stderr
     calls = [line.split() for line in (tmp_path / "sent-3").read_text().splitlines()]
     assert {size for call, size in calls if call == "record"} == {"16"}
-    assert sum(call != "direct" for call, _ in calls) <= 8, calls  # Each of these takes several flights.
+    # Each of these takes several flights. In one of them, all wait until the first process has claimed the folder.
+    assert sum(call != "direct" for call, _ in calls) <= 9, calls
     statistics_bytes = scales * 2 * features * 8
     assert statistics_bytes < sum(int(size) for _, size in calls) < statistics_bytes + 512
 
