@@ -166,11 +166,15 @@ FIT = """
 import mpi4py, numpy as np, pandas as pd
 mpi4py.rc.thread_level = "serialized"
 import dmtl
+from msgspec.structs import replace
 rng = np.random.default_rng(0)
 rows = pd.DataFrame({"site": np.repeat(list("abcdefgh"), 20), "x": rng.normal(size=160)})
 rows["y"] = rows.x + rng.normal(size=160)
 job, one = (dmtl.fit(rows, "y", "site", byzantine=1, attack="forge", transport=way) for way in ("auto", "simulated"))
-assert job.summary().validation == one.summary().validation
+found, wanted = job.summary().validation, one.summary().validation
+(score,), (alike,) = found.scores, wanted.scores
+assert abs(score.pooled / alike.pooled - 1) < 1e-14  # Each process adds up its own tasks first.
+assert replace(found, scores=(replace(score, pooled=alike.pooled),)) == wanted
 assert job.defence.sentence == one.defence.sentence and job.defence.verdict != "unknown"
 assert mpi4py.MPI.Query_thread() == mpi4py.MPI.THREAD_SERIALIZED
 print("equal")
