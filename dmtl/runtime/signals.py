@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import os
 import signal
 import threading
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from types import FrameType
 from typing import Any
 
 from dmtl.core.loop import Stop
+from dmtl.results.folder import EXPERIMENT_VARIABLE
 
 __all__ = ["SIGNALS", "StopSignals", "find_next_checkpoint", "list_stop_signals"]
 
@@ -22,8 +24,11 @@ quarter of a second; it forwards the others and waits."""
 
 def list_stop_signals() -> list[int]:
     """Return the ``SIGNALS``, but SIGUSR2 and SIGXCPU only if this process neither handles nor ignores them."""
+    limit_signals: tuple[int, ...] = _LIMIT_SIGNALS
+    if EXPERIMENT_VARIABLE in os.environ and signal.getsignal(signal.SIGXCPU) is signal.SIG_IGN:
+        limit_signals = (signal.SIGUSR2,)  # Our batch script makes the launcher ignore it, and MPICH passes that on.
     # ``signal.getsignal`` does not know the handlers that ``faulthandler`` or a C library has set.
-    return [number for number in SIGNALS if number not in _LIMIT_SIGNALS or not ctypes.pythonapi.PyOS_getsig(number)]
+    return [number for number in SIGNALS if number not in limit_signals or not ctypes.pythonapi.PyOS_getsig(number)]
 
 
 class StopSignals:

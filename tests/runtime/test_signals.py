@@ -62,6 +62,15 @@ def test_a_program_keeps_its_own_use_of_such_a_signal(limit_signal, tmp_path, us
     assert (stop.round, bool((tmp_path / "log").read_text())) == (100, use != "ignored")
 
 
+def test_sigxcpu_stops_a_rank_to_which_the_launcher_of_a_batch_job_has_passed_it_as_ignored(limit_signal, monkeypatch):
+    monkeypatch.setenv("DMTL_EXPERIMENT", "0")
+    signal.signal(limit_signal, signal.SIG_IGN)
+    stop = Stop(100)
+    with StopSignals(stop, lambda: 7):
+        signal.raise_signal(limit_signal)
+    assert stop.round == (7 if limit_signal == signal.SIGXCPU else 100)
+
+
 def test_a_signal_never_raises_the_stop_round():
     stop = Stop(3)
     with StopSignals(stop, lambda: 7):
