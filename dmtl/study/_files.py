@@ -51,7 +51,7 @@ _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
 """The pattern that finds FILE.py or package.module in a spec, also where one component is a setting of another."""
 _IS_LOADING = ContextVar("is_loading", default=False)
 _READ_FILES: set[str] = set()
-"""The real paths of the files that sources of data have read in this process. A source may read them only once."""
+"""The files that sources of data have read in this process, without numbers. A source may read them only once."""
 
 
 @dataclass
@@ -104,7 +104,7 @@ class FirstFiles:
                 if is_data or Path(file) in self.tables.get(path, ()):
                     digests[file] = _hash_file(file)
                 elif is_own and not (file.endswith((".pyc", ".ipynb")) or _is_output(file)):
-                    if realpath(file) in _READ_FILES:
+                    if _remove_numbers(file) in _READ_FILES:
                         digests[file] = _hash_file(file)
                     else:
                         self.unchecked_files.add(file)
@@ -181,9 +181,14 @@ def _install_audit_hook() -> None:
     def note(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "open" and _IS_LOADING.get() and not arguments[2] & (O_WRONLY | O_RDWR):
             with suppress(TypeError, ValueError, OSError):  # A descriptor has no name.
-                _READ_FILES.add(realpath(fsdecode(arguments[0])))
+                _READ_FILES.add(_remove_numbers(fsdecode(arguments[0])))
 
     sys.addaudithook(note)
+
+
+def _remove_numbers(file: str) -> str:
+    """Return a file's real path with 0 for each number, since other seeds than the first may read other numbers."""
+    return re.sub(r"\d+", "0", realpath(file))
 
 
 def get_first_files() -> FirstFiles:

@@ -215,6 +215,22 @@ def test_data_with_the_name_of_a_log_count(names, options):
     assert start(**options) == 2
 
 
+def test_the_file_of_a_later_seed_counts_although_it_has_the_name_of_a_log():
+    write({"mine.py": LOGGED["mine.py"], "source.py": SOURCE.format("").replace('"site*"', 'f"site{seed}.out"')})
+    write({"sites/site0.out": ROWS, "sites/site1.out": ROWS, "sites/slurm-17.out": ""})
+
+    def compute_error():
+        options = {"data": "source.py:Sites:root=sites", "seeds": 2, "out": "kept", **OPTIONS}
+        return dmtl.run_study({"screen": ["mine.py:screen"]}, **options).summary()["mean"][0]
+
+    first_error = compute_error()
+    first_count = count_runs()
+    write({"sites/slurm-17.out": "more"})
+    assert (compute_error(), count_runs()) == (first_error, first_count)
+    write({"sites/site1.out": f"{ROWS}1,50\n"})
+    assert compute_error() != first_error
+
+
 @pytest.mark.parametrize("table", ["site.out", "site.jsonl"])
 def test_a_log_that_the_source_only_writes_costs_nothing_and_is_named_when_runs_are_reused(table):
     write({"mine.py": LOGGED["mine.py"], f"sites/{table}": ROWS, "sites/job.out": "", "sites/work.ipynb": ""})
