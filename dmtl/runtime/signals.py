@@ -23,11 +23,14 @@ quarter of a second; it forwards the others and waits."""
 
 
 def list_stop_signals() -> list[int]:
-    """Return the ``SIGNALS``, but SIGUSR2 and SIGXCPU only if this process neither handles nor ignores them."""
+    """Return the ``SIGNALS``, but SIGUSR2 and SIGXCPU only if this process neither handles nor ignores them.
+
+    In a batch job an ignored SIGXCPU counts too: our script makes the launcher ignore it, and MPICH passes that on.
+    """
     limit_signals: tuple[int, ...] = _LIMIT_SIGNALS
-    if EXPERIMENT_VARIABLE in os.environ and signal.getsignal(signal.SIGXCPU) is signal.SIG_IGN:
-        limit_signals = (signal.SIGUSR2,)  # Our batch script makes the launcher ignore it, and MPICH passes that on.
     # ``signal.getsignal`` does not know the handlers that ``faulthandler`` or a C library has set.
+    if EXPERIMENT_VARIABLE in os.environ and ctypes.pythonapi.PyOS_getsig(signal.SIGXCPU) == signal.SIG_IGN:
+        limit_signals = (signal.SIGUSR2,)
     return [number for number in SIGNALS if number not in limit_signals or not ctypes.pythonapi.PyOS_getsig(number)]
 
 

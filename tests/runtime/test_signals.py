@@ -71,6 +71,21 @@ def test_sigxcpu_stops_a_rank_to_which_the_launcher_of_a_batch_job_has_passed_it
     assert stop.round == (7 if limit_signal == signal.SIGXCPU else 100)
 
 
+def test_faulthandler_keeps_a_signal_that_a_batch_job_has_passed_as_ignored(limit_signal, monkeypatch, tmp_path):
+    monkeypatch.setenv("DMTL_EXPERIMENT", "0")
+    signal.signal(limit_signal, signal.SIG_IGN)
+    stop = Stop(100)
+    with open(tmp_path / "log", "w") as log:
+        faulthandler.register(limit_signal, log)
+        try:
+            with StopSignals(stop, lambda: 7):
+                signal.raise_signal(limit_signal)
+        finally:
+            faulthandler.unregister(limit_signal)
+    assert stop.round == 100
+    assert "most recent call first" in (tmp_path / "log").read_text()
+
+
 def test_a_signal_never_raises_the_stop_round():
     stop = Stop(3)
     with StopSignals(stop, lambda: 7):
