@@ -73,6 +73,6 @@ def test_ranks_take_leave_of_their_neighbours_only(mpirun, request, tmp_path, is
     assert done.returncode == 0, done.stderr
     for rank in range(4):
         told = json.loads((tmp_path / "out" / f"told-{rank}.json").read_text())
-        if is_tolerant and rank == 0:  # It prints the closing lines, so it may ask any rank whether it has ended.
-            told = set(told) - {2}
+        if is_tolerant and rank in (0, 2):  # Rank 0 prints the closing lines, so it asks whether rank 2 has ended.
+            told = set(told) - {2 - rank}
         assert {(other - rank) % 4 for other in told} == {1, 3}
