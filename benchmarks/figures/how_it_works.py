@@ -21,10 +21,11 @@ from matplotlib.figure import Figure
 from numpy.typing import NDArray
 
 from dmtl.algorithms.consensus.exact import Averaging
-from dmtl.algorithms.consensus.graph_info import make_graph_info
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.amtl import AMTL
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.experiment.registry import find_component
+from dmtl.network.topology import Topology
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -130,7 +131,7 @@ def sums() -> dict[str, tuple[Array, Array]]:
         graph = drawn(name, RANKS)
         values = np.random.default_rng(0).normal(size=(RANKS, 100))
         states = [Averaging(value) for value in values]
-        order = make_graph_info(graph).roots
+        order = GraphInfo(Topology(graph, metropolis.on(graph)), False).roots
         errors = [values - values.mean(0)]
         for _ in order:
             sent = np.array([state.x for state in states])

@@ -22,7 +22,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import ONE_THREAD, ROOT, mpi_job, parser, say, spread, table
-from dmtl.formats.host_files import find_run_members
+from dmtl.formats._run_files import choose_files
 from dmtl.results.files import read_arrays
 
 FORGED = "-m dmtl run --test 0.8 --algorithm auto --topology random-regular:d=6 --byzantine 20% --attack forge"
@@ -53,7 +53,7 @@ def read_results(out: Path) -> dict[str, object]:
             return {"table": sorted(row["mean"] for row in csv.DictReader(file))}
     results: dict[str, object] = {}
     for folder in (config.parent for config in out.rglob("config.toml")):
-        members = find_run_members(folder)
+        members = choose_files(folder).members
         states = [read_arrays(members[name]) for name in sorted(members) if Path(name).match("rank-????.npz")]
         results[folder.name] = [state["model.x"].tobytes() for state in states]
     if not (results and all(results.values())):

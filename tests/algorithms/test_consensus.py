@@ -10,13 +10,14 @@ from hypothesis import strategies as st
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest, Least
-from dmtl.algorithms.consensus.graph_info import GraphInfo, make_graph_info
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.roots import compute_averaging_roots
 from dmtl.algorithms.consensus.tracking import Tracking
 from dmtl.core.errors import CompatibilityError
 from dmtl.network.spectrum import Laplacian
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis, uniform
+from tests.support.shortcuts import make_graph_info
 
 seeds = st.integers(0, 2**32 - 1)
 

@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 
 from dmtl import simulate
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.gradient_tracking import GradientTracking
 from dmtl.attacks.gaussian import Gaussian
@@ -19,6 +18,7 @@ from dmtl.network.weights import laplacian, metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.networks import Quadratic, network
+from tests.support.shortcuts import make_graph_info
 
 
 def least_squares(x, y):

@@ -6,7 +6,6 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.lifts.find import make_lift
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.one_model.dadmm import DADMM, ADMMEngine
@@ -21,6 +20,7 @@ from dmtl.algorithms.regularised._engines import make_lifted
 from dmtl.algorithms.regularised.central import CentralFISTA, make_problem
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
+from tests.support.shortcuts import make_graph_info
 
 GRAPH = nx.diamond_graph()
 INFO = make_graph_info(GRAPH)

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.penalty import Gauge, Linked, Placed, Summed
 from dmtl.algorithms.penalties.spectral import Clustered, Relationship
 from dmtl.algorithms.penalties.tree import Tree
@@ -16,6 +15,7 @@ from dmtl.core.strengths import resolve_relative_strengths
 from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.experiment.specs import make_from_spec
 from tests.support.networks import GRAPHS
+from tests.support.shortcuts import make_graph_info
 
 T, D = 8, 5
 GRAPH = make_graph_info(GRAPHS["random"])

@@ -12,7 +12,6 @@ from scipy.sparse import csr_array
 
 import dmtl
 from dmtl.algorithms import RMTFL, ClusteredMTL, JointSparse, Laplacian, MeanRegularised, Relationship, RobustMTL
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.wrappers.certified import CertifiedStop
 from dmtl.algorithms.wrappers.swept import Swept
 from dmtl.algorithms.wrappers.voted import Voted
@@ -26,6 +25,7 @@ from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as cli
 from tests.support.networks import network
 from tests.support.node_batches import compare, lattice, linear_tasks
+from tests.support.shortcuts import make_graph_info
 
 T, L2 = 5, 1e-3
 STRENGTHS = {"laplacian": 1.0, "mean-regularised": 1.0, "joint-sparse": 0.1, "trace-norm": 0.2, "relationship": 0.1}

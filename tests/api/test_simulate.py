@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks.alie import ALIE
 from dmtl.attacks.sign_flip import SignFlip
@@ -17,6 +16,7 @@ from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
 from tests.support.networks import GRAPHS, network, quadratics
+from tests.support.shortcuts import make_graph_info
 
 
 class Mine:

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from dmtl.cli import watch
-from dmtl.cli.watch import Watcher, read_rank_states, watch_run
+from dmtl.cli.watch import Watcher, watch_run
 from dmtl.core.errors import ResultsError
 from tests.support.commands import dmtl
+from tests.support.shortcuts import read_rank_states
 
 START = {"event": "start", "byzantine": False, "sources": [], "targets": [], "message": [1, 2]}
 END = {"event": "end", "round": 10, "seconds": 1.0}

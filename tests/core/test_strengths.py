@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 import dmtl
 from dmtl.algorithms import RMTFL, CentralFISTA, DirtyModel, JointSparse, RobustMTL, TraceNorm
 from dmtl.algorithms.common.slopes import compute_null_gradient, compute_null_gradients
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.nids import NIDS
 from dmtl.algorithms.penalties.norms import Columns, Entries, Peaks, Rows
 from dmtl.algorithms.penalties.spectral import LowRank
@@ -27,6 +26,7 @@ from dmtl.results.files import read_events, read_rank_logs
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
 from tests.support.runs import unpacked
+from tests.support.shortcuts import make_graph_info
 
 NORMS = (Entries, Columns, Rows, Peaks, LowRank)
 PAIRS = (Robust, RobustFeatures, Dirty)

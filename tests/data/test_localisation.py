@@ -10,12 +10,12 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.localisation import CORNERS, Localisation
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
-from dmtl.data.split import draw_dataset
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.network.generators.near import Near, draw_position
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.bearing import Bearing
+from tests.support.shortcuts import draw_dataset
 
 
 def rows(ranks=12, seed=3, rank=0, **settings):

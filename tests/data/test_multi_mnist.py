@@ -11,7 +11,7 @@ import pytest
 from dmtl.core.errors import ConfigError
 from dmtl.data.multi_mnist import MultiMNIST
 from dmtl.data.pool import Pool
-from dmtl.data.split import draw_dataset
+from tests.support.shortcuts import draw_dataset
 
 
 def drawings(count: int = 60, seed: int = 0) -> tuple[np.ndarray, np.ndarray]:

@@ -17,9 +17,9 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import compute_pixel_scale, compute_statistics, standardise
 from dmtl.data.shift import Noise, Rotation
-from dmtl.data.split import draw_dataset
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan
+from tests.support.shortcuts import draw_dataset
 
 
 def dataset(x: np.ndarray) -> Dataset:

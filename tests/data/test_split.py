@@ -11,8 +11,9 @@ from dmtl.api.simulate import simulate
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.scale import standardise
-from dmtl.data.split import choose_tasks, draw_dataset, draw_stratified_order
+from dmtl.data.split import choose_tasks, draw_stratified_order
 from dmtl.experiment.registry import find_component
+from tests.support.shortcuts import draw_dataset
 
 
 def pool_of(label: np.ndarray, sizes: np.ndarray | int = 1, classes: int = 0, test: np.ndarray | None = None) -> Pool:

@@ -11,8 +11,8 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Pool
-from dmtl.data.split import draw_dataset
 from dmtl.data.watch import Watch, _compute_window_features
+from tests.support.shortcuts import draw_dataset
 
 
 @pytest.fixture(scope="module")

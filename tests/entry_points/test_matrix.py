@@ -13,8 +13,9 @@ import pytest
 from dmtl.experiment.config import Config, select_result_settings
 from dmtl.results.checkpoints import Saved
 from dmtl.results.files import read_events, read_rank_logs
-from dmtl.runtime.abilities import RESTRICTIONS_BY_ENTRY_POINT, Feature, format_feature_table, is_feature_supported
+from dmtl.runtime.abilities import Feature, is_feature_supported
 from tests.entry_points import ways
+from tests.entry_points.feature_table import RESTRICTIONS_BY_ENTRY_POINT, format_feature_table
 from tests.entry_points.ways import BY_ITSELF, CASES, FEATURES, NETWORK, RANKS, Happened
 from tests.support.commands import dmtl
 

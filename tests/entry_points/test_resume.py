@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.formats.host_files import find_run_members, get_host_prefix
+from dmtl.formats.host_files import get_host_prefix
 from dmtl.results import files
 from dmtl.results._sites import list_site_warnings
 from dmtl.results.checkpoints import Saved
@@ -21,6 +21,7 @@ from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.reader import read_run
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked
+from tests.support.shortcuts import find_run_members
 from tests.support.waiting import TIMEOUT, wait_until
 
 SMALL = ("--data", "synthetic:rows=12,features=3", "--ranks", "4", "--topology", "complete")

@@ -23,10 +23,10 @@ import tomli_w
 
 import dmtl
 from dmtl.cli import start
-from dmtl.formats.host_files import find_run_members
 from dmtl.results.files import read_arrays, read_events, read_rank_logs
 from dmtl.runtime.abilities import Feature
 from tests.support import commands
+from tests.support.shortcuts import find_run_members
 from tests.support.waiting import TIMEOUT
 
 RANKS = 3

@@ -5,12 +5,12 @@ from typing import NamedTuple
 
 import numpy as np
 import pytest
+from dmtl.results.earlier.corrections import describe_correction
 
 import dmtl
 from dmtl.core._needs import Payload
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.results.earlier.corrections import describe_correction
 from dmtl.runtime.runner import Runner
 from dmtl.study.runs import run_once
 

@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms._mixed_model.byzantine import FitRehearsal
-from dmtl.formats.host_files import find_run_members
 from dmtl.results.files import read_arrays
 from dmtl.runtime.mpi import collective
 from dmtl.runtime.mpi.world import start_mpi
 from tests.support.commands import dmtl
+from tests.support.shortcuts import find_run_members
 
 pytestmark = pytest.mark.mpi
 

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from dmtl.formats.host_files import find_run_members
+from tests.support.shortcuts import find_run_members
 
 MEMORY = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi, pytest.mark.slow]

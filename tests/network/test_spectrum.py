@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.consensus import roots
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
@@ -18,6 +17,7 @@ from dmtl.network.generators.changing import Epidemic, Pull
 from dmtl.network.spectrum import Laplacian
 from dmtl.network.topology import Topology, compute_topology_facts
 from dmtl.network.weights import metropolis, to_links, uniform
+from tests.support.shortcuts import make_graph_info
 
 GRAPHS = {
     "ring": nx.cycle_graph(500),

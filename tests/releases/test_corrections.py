@@ -3,11 +3,11 @@
 import json
 
 import pytest
+from dmtl.results.earlier.corrections import CORRECTIONS, describe_correction
 
 import dmtl
 from dmtl.algorithms import Laplacian
 from dmtl.formats.table import FORMAT
-from dmtl.results.earlier.corrections import CORRECTIONS, describe_correction
 from tests.support import commands
 
 CLASSES = {"data": "digits", "ranks": 3, "topology": "complete"}

@@ -10,11 +10,11 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from dmtl.legacy import FormerInterfaceWarning, paths
+from dmtl.legacy._names import FORMER_NAMES
 
 import dmtl
 from dmtl.experiment.registry import find_component
-from dmtl.legacy import FormerInterfaceWarning, paths
-from dmtl.legacy._names import FORMER_NAMES
 from tests.releases.surface import add_release, breaks, exists, look_up_used, releases, surface
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.legacy.FormerInterfaceWarning")

@@ -5,10 +5,10 @@ import tomllib
 import msgspec
 import numpy as np
 import pytest
+from dmtl.results.earlier.corrections import describe_correction
 
 import dmtl
 from dmtl.experiment.config import to_toml
-from dmtl.results.earlier.corrections import describe_correction
 from dmtl.study._comparison import WIDER_PRIORS
 from tests.releases.store import models
 from tests.support import commands

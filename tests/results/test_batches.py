@@ -10,10 +10,11 @@ import numpy as np
 import pytest
 from safetensors.numpy import save
 
-from dmtl.formats.host_files import HostFiles, find_run_members
+from dmtl.formats.host_files import HostFiles
 from dmtl.results._model._tensors import pack_tensors
 from dmtl.results.files import read_arrays
 from dmtl.results.npz import pack_npz
+from tests.support.shortcuts import find_run_members
 
 ARRAYS = {
     "model.x": np.arange(5.0),

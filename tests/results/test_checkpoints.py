@@ -17,7 +17,7 @@ from dmtl.core.types import Attack, Mixed, Screen
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make_from_spec
-from dmtl.formats.host_files import HostFiles, find_run_members
+from dmtl.formats.host_files import HostFiles
 from dmtl.results.checkpoints import (
     Checkpointer,
     Saved,
@@ -30,6 +30,7 @@ from dmtl.results.checkpoints import (
 )
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
+from tests.support.shortcuts import find_run_members
 
 ROUNDS = 4
 RANKS = 5

@@ -15,13 +15,13 @@ import numpy as np
 import pytest
 
 from dmtl import MultiTaskRegressor, load
-from dmtl.cli.watch import read_rank_states
 from dmtl.formats import host_files
 from dmtl.results.ending import read_ending
 from dmtl.results.files import read_first_start
 from dmtl.results.report.reader import read_run
 from dmtl.runtime import run_files
 from tests.support.commands import dmtl
+from tests.support.shortcuts import read_rank_states
 
 ROUNDS = 24
 TABLE = "sites.csv --target y --task site"

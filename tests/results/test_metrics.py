@@ -10,7 +10,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.cli.watch import read_rank_states
 from dmtl.core.errors import ResultsError
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
@@ -21,6 +20,7 @@ from dmtl.results.report.metrics import summarise_run
 from dmtl.results.report.reader import read_run
 from dmtl.results.report.summary import RunReport
 from tests.support.runs import attacked_run, baseline_run, end, evaluation, start, write_config, write_rank
+from tests.support.shortcuts import read_rank_states
 
 
 def compare(runs):

@@ -12,10 +12,11 @@ import sys
 import numpy as np
 import pytest
 
-from dmtl.formats.host_files import HostFiles, find_run_members, get_host_prefix
+from dmtl.formats.host_files import HostFiles, get_host_prefix
 from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.folder import EventLog
 from tests.support.commands import dmtl
+from tests.support.shortcuts import find_run_members
 
 SMALL = ("run", "-q", "--data", "synthetic:rows=12,features=3")
 

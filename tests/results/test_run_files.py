@@ -14,7 +14,6 @@ import numpy as np
 import pytest
 
 from dmtl import join, load, spawn
-from dmtl.cli.watch import read_rank_states
 from dmtl.formats import host_files
 from dmtl.formats._run_files import choose_files, compute_start_key
 from dmtl.formats.host_files import HostFiles, Stamp
@@ -25,6 +24,7 @@ from dmtl.results.report.reader import read_run
 from dmtl.runtime import run_files
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal
+from tests.support.shortcuts import read_rank_states
 
 RUN = ("run", "-q", "--data", "synthetic:rows=20,features=2", "--algorithm", "laplacian", "--rounds", "4")
 ROWS = np.ones((1, 2))

@@ -17,7 +17,7 @@ from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import count_passes, plan_schedule
 from dmtl.algorithms._relay.selection import Selection
 from dmtl.algorithms.common.slopes import resolve_method_strengths
-from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod, make_graph_info
+from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod
 from dmtl.core._observations import Observations
 from dmtl.core.channel import Channel
 from dmtl.core.likelihood import Expansion, Likelihood
@@ -30,6 +30,7 @@ from dmtl.network.conditions import Conditions
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.screens.average import Average
+from tests.support.shortcuts import make_graph_info
 
 GRAPHS = {
     "ring": nx.cycle_graph(8),

@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 import tomli_w
 
-from dmtl.formats.host_files import find_run_members
 from dmtl.results.files import read_arrays
 from dmtl.results.report.summary import Outcome, RunReport, Series
 from dmtl.results.unpack import unpack
+from tests.support.shortcuts import find_run_members
 
 CONFIG: dict[str, Any] = {
     "name": "small",

@@ -33,7 +33,7 @@ import numpy as np
 from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError, DmtlError
 from dmtl.experiment.registry import list_component_names
-from dmtl.formats.host_files import find_run_members
+from dmtl.formats._run_files import choose_files
 from dmtl.results.files import read_arrays, read_events, read_rank_logs
 
 Settings = dict[str, Any]
@@ -254,7 +254,7 @@ def on_mpi(settings: Settings) -> str:
 def digests(folder: Path) -> str:
     """Return the digests of a run folder: one of all models, one of the last metrics."""
     models, figures = hashlib.sha256(), hashlib.sha256()
-    states = find_run_members(folder)
+    states = choose_files(folder).members
     for rank, log in read_rank_logs(folder).items():
         file = read_arrays(states.get(f"rank-{rank:04d}.npz"))
         parts = [file[key] for key in file if key.startswith("model")]

@@ -9,7 +9,6 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.penalties.sums import Dirty, Robust
@@ -20,6 +19,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.experiment.registry import find_component
 from tests.support.networks import Quadratic, network, quadratics
+from tests.support.shortcuts import make_graph_info
 
 TASKS = 4
 INFO = make_graph_info(nx.cycle_graph(TASKS))

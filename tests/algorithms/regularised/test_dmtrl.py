@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.spectral import Relationship
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised.dmtrl import DMTRL
@@ -16,6 +15,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import network
 from tests.support.related import SHAPES, Problem, excess, models, problem, solved, tasks
+from tests.support.shortcuts import make_graph_info
 
 
 def unreliable(round, source, target):

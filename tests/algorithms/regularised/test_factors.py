@@ -6,7 +6,6 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.regularised._factorised import Factorised
 from dmtl.algorithms.regularised.central import make_problem
@@ -17,6 +16,7 @@ from dmtl.screens.trimmed_mean import TrimmedMean
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.commands import dmtl
 from tests.support.networks import network, quadratics
+from tests.support.shortcuts import make_graph_info
 
 COMPLETE = nx.complete_graph(8)
 

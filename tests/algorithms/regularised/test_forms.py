@@ -6,7 +6,6 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.one_model.nids import NIDS
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.penalties.quadratic import Mean
@@ -27,6 +26,7 @@ from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
+from tests.support.shortcuts import make_graph_info
 
 INFO = make_graph_info(nx.path_graph(3))
 

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 from scipy.stats import chi2, norm, t
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.regularised._lasso import estimate_inverse_hessian, solve_lasso
 from dmtl.algorithms.regularised.dinuzzo import Dinuzzo
 from dmtl.algorithms.regularised.dsml import DSML
@@ -19,6 +18,7 @@ from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic
 from tests.support.networks import network
+from tests.support.shortcuts import make_graph_info
 
 SHAPES = {"ring": nx.cycle_graph(6), "star": nx.star_graph(5), "path": nx.path_graph(6), "alone": nx.empty_graph(1)}
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.penalties.penalty import Summed
 from dmtl.algorithms.regularised._replicated import make_replicated
 from dmtl.algorithms.regularised.central import CentralFISTA, CentralISTA
@@ -14,6 +13,7 @@ from dmtl.experiment.registry import find_component
 from dmtl.runtime.simulated import run_nodes
 from tests.algorithms.test_penalties import of
 from tests.support.networks import GRAPHS, network, quadratics
+from tests.support.shortcuts import make_graph_info
 
 
 def models(graph, method, tasks, first: int, every: int, steps: int) -> np.ndarray:

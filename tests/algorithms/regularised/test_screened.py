@@ -13,7 +13,6 @@ import dmtl
 from dmtl.algorithms import DMTRL, RobustMTL, TraceNorm
 from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.algorithms._relay.limit import RISKED_SHARE
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.regularised._screened import evidence, learning, rounds
 from dmtl.algorithms.regularised._screened.coupling import Prior
 from dmtl.algorithms.regularised._screened.method import Form
@@ -22,6 +21,7 @@ from dmtl.study.kept import compute_test_error
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
 from tests.support.runs import check_equal
+from tests.support.shortcuts import make_graph_info
 
 METHODS = (
     *("clustered", "dmtrl", "dmtrl:relations=learned", "dsml", "hierarchical", "joint-sparse", "mean-regularised"),

@@ -8,12 +8,12 @@ import pytest
 
 from dmtl.algorithms.common.power import draw_common_direction
 from dmtl.algorithms.common.refit import refit_on_subspace
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.regularised.frank_wolfe import FrankWolfe
 from dmtl.algorithms.regularised.pursuit import DGSP, DNSP
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import network, quadratics
 from tests.support.related import tasks as related
+from tests.support.shortcuts import make_graph_info
 
 D, RANK = 6, 3
 

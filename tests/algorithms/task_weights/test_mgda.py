@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 from scipy.optimize import nnls
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.task_weights._min_norm import solve_min_norm
 from dmtl.algorithms.task_weights._sketch import compute_sketch_gram, sketch_gradient
 from dmtl.algorithms.task_weights.mgda import MGDA, MGDAUB
@@ -17,6 +16,7 @@ from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
 from dmtl.tasks.mlp import MLP
 from tests.support.networks import GRAPHS, Quadratic, network, quadratics
+from tests.support.shortcuts import make_graph_info
 from tests.support.small_data import data
 
 STAR = nx.star_graph(4)

@@ -12,7 +12,6 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from dmtl.algorithms.consensus.graph_info import make_graph_info
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.algorithms.penalties.gap import compute_gap_term, has_gap_bound
@@ -30,6 +29,7 @@ from dmtl.experiment.termination import parse_stop
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, Quadratic, network, quadratics
 from tests.support.runs import unpacked
+from tests.support.shortcuts import make_graph_info
 
 PENALTIES = (Rows(0.3), LowRank(0.3), Robust(0.3, 0.3), RobustFeatures(0.5, 0.1), SparseLowRank(0.1, 2.0))
 GRAPH = GRAPHS["random"]

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from dmtl.results.earlier.corrections import describe_correction
 
 import dmtl
 from dmtl.algorithms.wrappers._folds import descend_path
@@ -12,7 +13,6 @@ from dmtl.experiment._tuning_folds import assign_folds
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.termination import FOLD_TRIAL_STOP
-from dmtl.results.earlier.corrections import describe_correction
 from dmtl.results.report._tuning_figure import draw_searches
 from dmtl.results.report.reader import read_run
 from dmtl.runtime.simulated import run_nodes

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import networkx as nx
 import numpy as np
 import pytest
+from dmtl.results.earlier.corrections import describe_correction
 from scipy.special import logsumexp, softmax
 
 import dmtl
@@ -17,7 +18,6 @@ from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
 from dmtl.data import Dataset
 from dmtl.results._advice import advise_if_worse_than_alone
-from dmtl.results.earlier.corrections import describe_correction
 from dmtl.runtime.runner import Runner
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
+from dmtl.results.earlier.corrections import describe_correction
 
 from dmtl import load, simulate
 from dmtl.algorithms import Diffusion
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.types import Algorithm, Method
 from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.earlier.corrections import describe_correction
 from tests.contracts.test_observing import FAULTS, RUN, run, stack_models
 from tests.support.networks import quadratics
 

@@ -2,10 +2,10 @@
 
 import msgspec
 import pytest
+from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
 
 import dmtl
 from dmtl.experiment.registry import BUILTIN
-from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
 from dmtl.results._advice import advise_if_worse_than_alone
 
 SETTINGS = {"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 5}
