@@ -13,7 +13,7 @@
 # make format    apply the linter's and the formatter's changes
 # make docs      build the documentation site into build/site
 # make dist      build wheel and source archive, and try the wheel in an empty environment
-# make release   add this version to the surfaces and stored runs that tests hold
+# make release   store what this version's docs show and what its runs write, for the tests to hold
 # make bench     compare a round with bare MPI
 # make benchmarks measure the main tables, and renew their pages and the READMEs; PAGE=speed measures one page
 # make clean     delete .venv, build results and caches
@@ -93,7 +93,7 @@ dist:
 ## The steps of a release:
 ## 1. Choose the number by the rules of Semantic Versioning. Set `__version__` in
 ##    `dmtl/__init__.py`, its only place, and name the release in CHANGELOG.md.
-## 2. `make release` adds its public surface and small stored runs to `tests/releases/`. The tests then demand stored
+## 2. `make release` stores the names of its docs and small runs in `tests/releases/`. The tests then demand stored
 ##    results of its new screens and attacks. `python -m tests.support.leaderboard` adds them to the leaderboard, and
 ##    `python -m benchmarks.runner screens --changed` to the ranking, whose `CANDIDATES` tune a screen's scale.
 ##    `make durations` renews `tests/long.txt`. Commit all this. `make test-all` and `make matrix` pass.
@@ -105,9 +105,8 @@ dist:
 ## 7. `python tests/tools/installed_manual.py WHEEL` follows the README, Start and the tutorials in an empty
 ##    environment.
 release: setup
-	version=$$($(BIN)/python -c 'import dmtl; print(dmtl.__version__)') && \
-	$(BIN)/python tests/releases/surface.py $$version && \
-	$(BIN)/python tests/releases/store.py $$version
+	$(BIN)/python tests/releases/documented.py
+	$(BIN)/python tests/releases/store.py $$($(BIN)/python -c 'import dmtl; print(dmtl.__version__)')
 
 bench: setup
 	$(BIN)/python benchmarks/speed/round_cost.py

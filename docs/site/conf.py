@@ -93,11 +93,9 @@ def _get_member(cls, name, *fallback):
 
 
 def _skip_member(app, what, name, member, skip, options):
-    """Leave out former names, the setters that scikit-learn generates, and fields that the class already describes."""
-    origin = getattr(member, "fget", member)
-    is_former = str(getattr(origin, "__module__", "")).startswith("dmtl.legacy")
+    """Leave out the setters that scikit-learn generates, and fields that the class already describes."""
     is_tuple_field = type(member).__name__ == "_tuplegetter"
-    return True if is_former or is_tuple_field or name.endswith("_request") else None
+    return True if is_tuple_field or name.endswith("_request") else None
 
 
 def _escape_types(app, what, name, documented, options, lines):

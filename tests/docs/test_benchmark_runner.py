@@ -27,7 +27,7 @@ from dmtl.data import Dataset
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import parse_spec
 from dmtl.study._suite import STANDARD_ATTACKS
-from tests.releases.surface import list_released_components
+from tests.releases.documented import list_released_components
 from tests.support.pages import ROOT
 
 SCRIPT = """

@@ -34,7 +34,7 @@ def documented_objects(name: str, public: Any) -> Iterator[tuple[str, Any]]:
             method = inspect.getattr_static(public, member)
             is_public = member == "__call__" or not member.startswith("_")
             module = inspect.unwrap(method).__module__ if inspect.isfunction(method) else ""
-            is_ours = module.startswith("dmtl") and not module.startswith("dmtl.legacy")
+            is_ours = module.startswith("dmtl")
             # scikit-learn generates set_fit_request and its like.
             if is_public and is_ours and not member.endswith("_request"):
                 yield f"{name}.{member}", method

@@ -34,7 +34,7 @@ from dmtl.study.published.fashion import assign_images_to_ranks
 from dmtl.study.runs import Done, compute_and_store_runs
 from dmtl.study.statistics import Cell, Layout, Table, compute_mean_places, summarise_results
 from dmtl.study.tables import format_table
-from tests.releases.surface import list_released_components
+from tests.releases.documented import list_released_components
 
 STUDY = """
 data = "synthetic:rows=20,tasks=4"

@@ -24,7 +24,6 @@ ROOT = Path(__file__).parents[2]
 GENERAL_TESTS = (
     "tests/test_layers.py",
     "tests/test_rank_imports.py",
-    "tests/releases/test_surface.py::test_no_public_module_is_added_to_those_of_release_0_3_0",
     "tests/experiment/test_aliases.py::test_no_name_has_two_meanings",
     "tests/experiment/test_registry.py::test_a_folder_lists_every_component_for_type_checkers_and_by_name",
     "tests/cli/test_width.py::test_an_output_fits[list]",
