@@ -82,7 +82,7 @@ class LinkSchedule(ABC):
     directed: bool
     """Whether a link may be active in one direction only."""
     _inactive_is_missing: bool = False
-    """Whether a screen counts an inactive link as a missing message, as in the runs of release 0.8.0."""
+    """Whether a screen counts an inactive link as a missing message, as it does with ``equal_screens``."""
 
     @abstractmethod
     def row(self, rank: int, round: int) -> Links:

@@ -11,7 +11,6 @@ from dmtl.algorithms.regularised._screened.rounds import Screened
 from dmtl.experiment._checked_run import find_powerless_attackers
 from dmtl.experiment._defence import false_models
 from dmtl.experiment.registry import list_component_names
-from dmtl.formats.table import FIRST_FORMAT_WITH_SEALED_LIES
 from tests.support.mixed import LOSSES, build, draw_rows, run
 
 PENALTY = "trace-norm:screened=true"
@@ -124,13 +123,6 @@ def test_only_attackers_and_their_neighbours_disclose_models(method, monkeypatch
     plan(method, byzantine=0).settle()
     plan(method, topology="ring", attack="ipm").settle()
     assert senders == [[0, 1, 2, 7], [0, 1]]
-
-
-@pytest.mark.parametrize("method", ["mixed-model", PENALTY, RECORDS])
-def test_a_stored_run_keeps_its_former_attack(method):
-    planned = plan(method, attack="ipm", format=FIRST_FORMAT_WITH_SEALED_LIES - 1)
-    assert planned.node(0).attack is planned.byzantine[0].attack
-    assert ("earlier release" in str(planned.warnings)) == (method != RECORDS)
 
 
 @pytest.mark.parametrize("rows", [5, 12])

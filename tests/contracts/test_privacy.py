@@ -136,13 +136,12 @@ def test_each_option_gives_equal_messages(compare, settings):
     ],
     ids=str,
 )
-def test_a_leak_is_refused_and_a_forced_or_stored_run_says_that_it_is_not_private(compare, settings):
+def test_a_leak_is_refused_and_a_forced_run_says_that_it_is_not_private(compare, settings):
     with pytest.raises(CompatibilityError, match="not private"):
         compare(settings)
-    for exemption in ({"force": True}, {"format": 12}):
-        is_equal, warnings = compare(settings | exemption)
-        assert not is_equal
-        assert "not private" in warnings
+    is_equal, warnings = compare(settings | {"force": True})
+    assert not is_equal
+    assert "not private" in warnings
 
 
 def test_stored_settings_show_every_screen_that_judges():

@@ -26,7 +26,6 @@ def plan(**settings):
         ({"data": CLASSES, "byzantine": [{"ranks": [1, 2]}]}, "laplacian", "anchored-median"),
         ({"algorithm": "auto", "data": "digits"}, "laplacian", "anchored-median"),
         ({"algorithm": "auto", "personalise": True}, "laplacian", "anchored-median"),
-        ({"algorithm": "auto", "format": 13}, "laplacian", "anchored-median"),
         ({"personalise": False}, "laplacian", "median"),
         ({"stream": 2, "algorithm": "auto:step_size=0.01"}, "median-pull", "average"),
         ({"screen": "median"}, "laplacian", "median"),
@@ -91,7 +90,7 @@ def test_mpi_ranks_have_the_bits_of_the_simulator(shared_job, tmp_path):
     [{}, {"topology": "ring", "transport": "simulated-async"}, {"topology": "ring", "time_varying": "matching"}],
     ids=str,
 )
-def test_folds_that_the_mixed_model_refuses_keep_the_former_method(network, folds):
+def test_folds_that_the_mixed_model_refuses_lead_to_gossip(network, folds):
     settings = network | {"algorithm": f"auto:validation_folds={folds}", "data": "synthetic:rows=20,features=2"}
-    former_method = plan(**settings, format=13).config.algorithm["name"]
-    assert plan(**settings).config.algorithm["name"] == ("mixed-model" if folds in (2, 100) else former_method)
+    gossip = "empirical-bayes" if network else "laplacian"
+    assert plan(**settings).config.algorithm["name"] == ("mixed-model" if folds in (2, 100) else gossip)

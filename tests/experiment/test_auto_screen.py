@@ -9,7 +9,6 @@ import pytest
 import dmtl
 from dmtl.algorithms.mixtures._division import Division
 from dmtl.algorithms.mixtures.mixture import compute_responsibilities
-from dmtl.experiment.config import select_result_settings
 from dmtl.study.runs import run_once
 from tests.algorithms.test_bounded_duals import TASKS
 
@@ -59,19 +58,6 @@ def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen,
     planned.nodes(range(6))
     assert (planned.config.screen[-1]["name"], planned.config.held_out) == (screen, held_out)
     assert dmtl.plan(planned.config).config == planned.config
-
-
-@pytest.mark.parametrize("method", ["mocha", "drom", "mgda", "resilient-mtl"])
-def test_settings_of_an_earlier_format_keep_their_choice(method):
-    earlier = plan(algorithm=method, format=6).config
-    assert select_result_settings(earlier) == select_result_settings(
-        plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config
-    )
-
-
-def test_settings_of_format_8_keep_the_budget_of_their_attackers():
-    attacked = plan(format=8, byzantine="0,2", attack="alie").config
-    assert (attacked.screen, attacked.personalise) == ([{"name": "trimmed-mean", "b": 2}], True)
 
 
 @pytest.mark.parametrize("method", ["diffusion", "laplacian", "ditto", "pdmm", "mocha", "network-lasso"])
@@ -130,11 +116,6 @@ class SentModels(SentGradients):
 def test_only_models_are_clipped_at_a_fixed_radius(method, names):
     config = plan(data="digits", test=0.9, partition="iid", algorithm=method).config
     assert [part["name"] for part in config.screen] == names
-
-
-def test_the_settings_of_a_study_of_format_18_keep_the_clip_of_gradients():
-    config = plan(data="digits", test=0.9, partition="iid", algorithm=SentGradients(), format=18).config
-    assert [part["name"] for part in config.screen] == ["clip", "median"]
 
 
 def test_no_gradient_of_a_neighbour_stops_mgda_with_a_clip():

@@ -47,10 +47,6 @@ def test_a_given_step_size_is_used(step_size):
     assert make_plan(f"auto:step_size={step_size}").node(0).algorithm.step_size == step_size
 
 
-def test_the_settings_of_earlier_releases_take_no_vote():
-    assert make_plan(format=7).method.step_size is None
-
-
 def test_a_stream_needs_a_given_step_size():
     with pytest.raises(CompatibilityError, match=r"auto:step_size=0\.01"):
         make_plan(stream=4)

@@ -7,7 +7,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import hash_config, parse_config
+from dmtl.experiment.config import hash_config
 from dmtl.results._defence_table import Influence
 from dmtl.results._harm import assess_harm
 from tests.support import commands
@@ -58,8 +58,7 @@ def test_the_tables_of_runs_and_studies_name_their_test_set(tmp_path, test_set, 
     assert (sentence in csv) == (test_set == "common")
 
 
-def test_the_test_set_is_part_of_the_identity_and_stored_runs_have_their_own():
-    assert parse_config({"format": 8}).test_set == "own"
+def test_the_test_set_is_part_of_the_identity():
     assert hash_config(dmtl.Config()) != hash_config(dmtl.Config(test_set="common"))
     with pytest.raises(ConfigError, match="no test rows"):
         dmtl.Config(test_set="common", test=0)

@@ -50,7 +50,7 @@ def measure_error(**settings):
         ({"screen": "median", "topology": "pull:s=4"}, True),
         ({"screen": "median", "topology": "pull:s=3"}, False),
         ({"screen": "median", "time_varying": "matching"}, False),
-        ({"screen": "median", "time_varying": "matching", "format": 8}, True),
+        ({"screen": "median", "time_varying": "matching", "equal_screens": True}, True),
         ({"screen": "trimmed-mean:b=2", "time_varying": "activation:p=0.7"}, True),
         ({"screen": "gate-cap-anchor", "time_varying": "matching"}, True),
     ],
@@ -89,11 +89,9 @@ def test_a_draw_that_can_outvote_the_median_does_so_and_a_run_without_attackers_
     assert not make_plan(**honest, topology="pull:s=4").warnings
 
 
-def test_only_a_stored_run_of_format_8_takes_undrawn_links_for_missing_messages():
+def test_only_equal_screens_take_undrawn_links_for_missing_messages():
     sampled = {"screen": "median", "topology": "pull:s=4", "rounds": 30}
-    errors = {number: measure_error(**sampled, format=number) for number in (7, 8, 9)}
-    assert errors[7] == errors[9] < errors[8]
-    assert errors[8] == measure_error(**sampled, inactive_links="missing", truthful_scales=False)
+    assert measure_error(**sampled) < measure_error(**sampled, equal_screens=True)
 
 
 def test_no_message_lengthens_the_rounds_of_fednova():

@@ -1,7 +1,6 @@
 """What ``--screen auto`` chooses for neural networks."""
 
 import re
-import warnings
 
 import networkx as nx
 import numpy as np
@@ -36,34 +35,28 @@ def name_screen(planned):
 @pytest.mark.parametrize(
     ("settings", "screen"),
     [
-        ({}, "gate+cs-plus:3"),
-        ({"ranks": 9}, "gate+cs-plus:2"),
-        ({"ranks": 6}, "gate+cs-plus:2"),
-        ({"ranks": 5}, "gate+self-centred-clipping:2"),
-        ({"topology": "ring"}, "geometric-median"),
-        ({"topology": "pull:s=4"}, "gate+self-centred-clipping:2"),
-        ({"time_varying": "activation:p=0.6"}, "gate+self-centred-clipping:2"),
-        ({"link": "drop=0.3"}, "gate+self-centred-clipping:4"),
-        ({"topology": "barabasi-albert:m=3", "ranks": 30}, "geometric-median"),
-        ({"topology": "star"}, "median"),
-        ({"time_varying": "matching"}, "median"),
-        ({"held_out": 0}, "gate+cs-plus:3"),
-        ({"compressor": "top-k:0.5"}, "gate+cs-plus:3"),
-        ({"private": "head"}, "gate+cs-plus:3"),
-        ({"screen": "gate:2+auto"}, "gate+cs-plus:3"),
-        ({"screen": "bucketing:2+auto"}, "bucketing+median"),
-        ({"algorithm": "local-gossip"}, "gate+cs-plus:3"),
+        ({}, "step-clipping"),
+        ({"ranks": 9}, "step-clipping"),
+        ({"ranks": 6}, "step-clipping"),
+        ({"ranks": 5}, "step-clipping"),
+        ({"topology": "ring"}, "step-clipping"),
+        ({"topology": "pull:s=4"}, "step-clipping"),
+        ({"time_varying": "activation:p=0.6"}, "step-clipping"),
+        ({"link": "drop=0.3"}, "step-clipping"),
+        ({"topology": "barabasi-albert:m=3", "ranks": 30}, "step-clipping"),
+        ({"topology": "star"}, "step-clipping"),
+        ({"time_varying": "matching"}, "step-clipping"),
+        ({"held_out": 0}, "step-clipping"),
+        ({"compressor": "top-k:0.5"}, "step-clipping"),
+        ({"private": "head"}, "step-clipping"),
+        ({"screen": "gate:2+auto"}, "gate+step-clipping"),
+        ({"screen": "bucketing:2+auto"}, "bucketing+step-clipping"),
+        ({"algorithm": "local-gossip"}, "step-clipping"),
         ({"algorithm": "ifca:step_size=0.05"}, "median"),
         ({"algorithm": "median-pull"}, "average"),
-        ({"format": 9}, "median"),
     ],
 )
-@pytest.mark.parametrize("is_stored", [True, False])
-def test_the_choice_does_not_follow_the_attackers_and_stored_settings_keep_theirs(settings, screen, is_stored):
-    if is_stored:
-        settings = {"format": 15} | settings
-    elif "format" not in settings and not settings.get("algorithm", "").startswith(("ifca", "median-pull")):
-        screen = settings.get("screen", "auto").replace(":2", "").replace("auto", "step-clipping")
+def test_the_choice_does_not_follow_the_attackers(settings, screen):
     planned = plan(**settings)
     assert name_screen(planned) == name_screen(plan(**settings, byzantine="1,2", attack="sign-flip")) == screen
     assert dmtl.plan(planned.config).config == planned.config
@@ -89,7 +82,6 @@ def test_an_attacked_network_is_advised_the_automatic_method_unless_it_needs_a_c
 def test_one_linear_model_gets_the_same_screen_and_outnumbered_ranks_are_counted(settings):
     settings = settings | {"data": "digits", "task": "softmax", "topology": "ring"}
     assert name_screen(plan(**settings)) == "step-clipping"
-    assert "median" in name_screen(plan(**settings, format=15))
     assert "its own steps do, plus an allowance" in plan(**settings, byzantine="1").guarantee
     attacked = plan(**settings, byzantine="1,3")
     assert not attacked.guarantee
@@ -109,12 +101,11 @@ def test_one_linear_model_on_a_changing_graph_validates_its_messages():
     [
         {"screen": "step-clipping"},
         {"screen": "bucketing:2+auto"},
-        {"format": 16},
         {"algorithm": "laplacian:step_size=0.05"},
     ],
     ids=str,
 )
-def test_only_a_new_choice_for_one_neural_network_has_a_tolerance(settings):
+def test_only_the_choice_for_one_neural_network_has_a_tolerance(settings):
     assert (plan().config.screen[-1]["tolerance"], plan(**settings).config.screen[-1]["tolerance"]) == (1.4, np.inf)
 
 
@@ -126,7 +117,6 @@ def test_only_a_new_choice_for_one_neural_network_has_a_tolerance(settings):
         ({"standardise": "common"}, np.inf),
         ({"topology": "random-regular:d=3"}, np.inf),
         ({"data": "synthetic:rows=20,features=3", "task": "least-squares", "test_set": "common"}, np.inf),
-        ({"format": 17}, np.inf),
     ],
     ids=str,
 )
@@ -149,34 +139,15 @@ def test_a_run_a_check_and_a_caption_print_a_choice_that_gives_the_same_run(tmp_
 
 @pytest.mark.parametrize(
     ("settings", "screen"),
-    [({}, "clip+median"), ({"format": 17}, "median"), ({"screen": "gate+auto"}, "gate+median")],
+    [({}, "clip+median"), ({"screen": "gate+auto"}, "gate+median")],
     ids=str,
 )
 def test_other_methods_clip_equal_classifiers_too(settings, screen):
     assert name_screen(plan(data="digits", task="softmax", algorithm="laplacian-diffusion", **settings)) == screen
 
 
-@pytest.mark.parametrize("is_earlier", [True, False])
-def test_a_loop_of_format_16_resumes_without_a_tolerance(is_earlier):
-    def train():
-        with dmtl.join(screen="auto") as peer:
-            state = peer.state_dict()
-            if is_earlier:
-                del state["auto_screen_format"]
-            peer.load_state_dict(state)
-            peer.average(np.ones(2))
-            return peer._scheduler.connection.plan.screen.tolerance
-
-    assert dmtl.spawn(train, ranks=2)[0] == (np.inf if is_earlier else 1.4)
-
-
 def test_mgda_keeps_the_median():
     assert name_screen(plan(algorithm="mgda:step_size=0.05")) == "median"
-
-
-@pytest.mark.parametrize("method", ["laplacian", "ditto", "fednova-gossip"])
-def test_stored_studies_of_equal_classifiers_keep_the_median(method):
-    assert name_screen(plan(data="digits", task="softmax", algorithm=method, format=16)) == "median"
 
 
 def test_coupled_equal_classifiers_withstand_a_noisy_majority_and_honest_ones_have_the_models_of_the_median():
@@ -208,34 +179,10 @@ def test_rare_classes_are_learnt_beside_attackers():
     assert measure_error("auto") < 0.6 * measure_error("median")
 
 
-@pytest.mark.parametrize("is_earlier", [True, False])
-def test_a_loop_keeps_what_single_ranks_have_learnt_and_its_stored_screen(is_earlier):
+def test_a_loop_keeps_what_single_ranks_have_learnt():
     def train():
         with dmtl.join(topology="complete", screen="auto", byzantine=[6], attack="constant:value=100") as peer:
-            state = peer.state_dict()
-            if is_earlier:
-                del state["auto_screen_follows_steps"]
-            peer.load_state_dict(state)
-            assert peer.state_dict()["auto_screen_follows_steps"] != is_earlier
             return peer.average(np.eye(7)[peer.rank])
 
-    expected = np.array([1 + is_earlier, *[1] * 5, 0]) / 7
-    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], expected, atol=0 if is_earlier else 0.003)
-
-
-@pytest.mark.parametrize(
-    ("screen", "is_earlier", "count"), [("auto", True, 1), ("auto", False, 0), ("median", True, 0)]
-)
-def test_a_loop_that_resumes_from_an_earlier_release_is_told_of_the_new_choice(screen, is_earlier, count):
-    def train():
-        with dmtl.join(topology="complete", screen=screen) as peer:
-            state = peer.state_dict()
-            if is_earlier:
-                del state["auto_screen_clips"]
-            peer.load_state_dict(state)
-            peer.average(np.ones(2))
-
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        dmtl.spawn(train, ranks=3)
-    assert sum("may now choose another screen" in str(warning.message) for warning in caught) == count
+    expected = np.array([*[1] * 6, 0]) / 7
+    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], expected, atol=0.003)

@@ -5,7 +5,6 @@ from typing import NamedTuple
 
 import numpy as np
 import pytest
-from dmtl.results.earlier.corrections import describe_correction
 
 import dmtl
 from dmtl.core._needs import Payload
@@ -117,10 +116,3 @@ def test_screened_gradients_have_no_guarantee_without_the_last_step(screen):
     run = plan(OWN + "gradient", **attacked)
     assert "not all models" in run.weakness
     assert run.config.screen[-1]["name"] == screen.replace("auto", "median")
-
-
-@pytest.mark.parametrize(("algorithm", "is_corrected"), [("dmtc", False), (OWN + "gradient", True)])
-def test_format_9_keeps_its_screen_and_names_a_corrected_last_step(algorithm, is_corrected):
-    run = plan(algorithm, format=9)
-    assert run.config.screen[-1]["name"] == "anchored-median"
-    assert ("not models" in describe_correction(run)) == is_corrected

@@ -10,7 +10,7 @@ from tests.experiment.test_plan import together
 
 
 def test_without_the_stored_trials_each_rank_sends_its_former_first_message():
-    settings = {"data": "synthetic:rows=20,features=2", "algorithm": "auto", "topology": "complete", "format": 13}
+    settings = {"data": "synthetic:rows=20,features=2", "algorithm": "auto", "topology": "complete"}
     shares = together(parse_config(settings | {"byzantine": [{"ranks": [3, 4], "attack": "forge"}]}), 5)
     size, answers = msgspec.msgpack.decode(shares[0][0].answers())
     del answers["trials of a simulated attacker, 0"]

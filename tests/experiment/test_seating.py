@@ -124,11 +124,6 @@ def test_labelled_tasks_sit_on_the_nodes_of_their_codes(tmp_path, make_chain):
     assert list_links(plan(parse_config(settings))) == chain_of(NAMES)
 
 
-def test_a_run_of_format_8_keeps_its_places(tmp_path, make_plan):
-    planned = make_plan(NUMBERS, write_chain([104, 999, 101, 23], tmp_path), format=8)
-    assert list_links(planned) == chain_of([101, 104, 23, 9])
-
-
 def test_generated_tasks_take_any_numbered_file(tmp_path):
     planned = plan(
         parse_config({"topology": write_chain([1, 70, 2, 30], tmp_path), "data": "synthetic:tasks=5", "tasks": "0-3"})

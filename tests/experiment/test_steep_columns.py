@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from dataclasses import replace
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -15,6 +17,7 @@ from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics, compute_pooled_scale, compute_statistics
 from dmtl.experiment._batching import collect_fallbacks
 from dmtl.experiment._preprocessing.scaling import ScaledRows
+from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.saved_models import read_models
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from dmtl.tasks.linear import compute_shrunken_smoothness
@@ -24,7 +27,6 @@ pytestmark = pytest.mark.filterwarnings("ignore:the column .* is on another scal
 
 RANKS = 12
 ROWS = 40
-EARLIER = {"format": 19}
 
 
 def draw_rows(classes=0):
@@ -46,6 +48,13 @@ def table(tmp_path):
         return {"data": str(path), "topology": "complete", "test": 0, "rounds": 100, "baseline": False} | settings
 
     return write
+
+
+@contextmanager
+def take_plain_steps():
+    """Make 'diffusion' take one step size for all columns."""
+    with mock.patch.object(RankTasks, "_has_column_steps", False):
+        yield
 
 
 def plan(settings):
@@ -76,7 +85,7 @@ def test_check_lists_the_steps_that_the_columns_take(table):
     assert record["value"] == pytest.approx(list_steps(planned, 1).max(), rel=0.05)
     assert f"at least {list_steps(planned, 1).min():.2g}: x[:, 0]." in record["reason"]
     assert not planned.notes
-    for settings in (table(value=0), table(**EARLIER), table(algorithm="diffusion:step_size=0.001")):
+    for settings in (table(value=0), table(algorithm="diffusion:step_size=0.001")):
         assert not find_records(plan(settings))
 
 
@@ -87,7 +96,8 @@ def test_a_rare_value_neither_slows_the_run_nor_moves_its_minimiser(table):
     minimiser = np.linalg.solve(sum(task.curvature(zero) for task in tasks), -sum(task.grad(zero) for task in tasks))
     least_losses = np.array([task.loss(minimiser) for task in tasks])
     assert np.allclose(train(table(rounds=300)).summary()["loss"], least_losses, rtol=1e-6)
-    assert train(table(rounds=300) | EARLIER).summary()["loss"].mean() > 1.5 * least_losses.mean()
+    with take_plain_steps():
+        assert train(table(rounds=300)).summary()["loss"].mean() > 1.5 * least_losses.mean()
 
 
 def test_the_longer_step_does_not_diverge_on_single_rows(table):
@@ -115,7 +125,8 @@ def test_huge_values_against_the_trend_give_no_wild_model(table):
 )
 def test_other_runs_keep_their_method(table, settings):
     method = get_method(plan(table(**settings)))
-    assert method == get_method(plan(table(**settings) | EARLIER))
+    with take_plain_steps():
+        assert method == get_method(plan(table(**settings)))
     assert not hasattr(method, "shares")
 
 
@@ -132,7 +143,8 @@ def test_false_moments_cannot_make_a_step_shorter_than_the_plain_one(table, monk
     lie = Statistics(np.zeros(5), np.array([1, variance, variance, 1, 1]))
     monkeypatch.setattr(ScaledRows, "_gather_feature_statistics", lambda rows: [*gather(rows)[:-1], lie])
     steps = list_steps(plan(table()), 1)
-    plain_steps = list_steps(plan(table() | EARLIER), 1)
+    with take_plain_steps():
+        plain_steps = list_steps(plan(table()), 1)
     assert np.all(steps >= plain_steps * (1 - 1e-12))
     assert steps[3] > 100 * plain_steps[3]
 

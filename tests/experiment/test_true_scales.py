@@ -28,9 +28,9 @@ def test_an_attack_that_never_begins_changes_the_models_only_with_false_scales()
 
 @pytest.mark.parametrize(
     ("settings", "is_truthful"),
-    [({}, True), ({"truthful_scales": False}, False), ({"format": 19}, False), ({"format": 8}, False)],
+    [({}, True), ({"truthful_scales": False}, False)],
 )
-def test_stated_and_stored_false_scales_survive_every_way_of_passing_settings(settings, is_truthful):
+def test_stated_false_scales_survive_every_way_of_passing_settings(settings, is_truthful):
     settings = {"byzantine": 1, "force": True, **settings}
     config = parse_config(settings)
     copies = [Config(**settings), pickle.loads(pickle.dumps(config))]
@@ -52,13 +52,12 @@ def test_attackers_that_are_added_later_make_the_experiment_that_the_settings_gi
     assert losses[0] == losses[1]
 
 
-@pytest.mark.parametrize(("settings", "is_truthful"), [({}, True), ({"format": 19}, False)])
-def test_the_plan_of_a_run_without_attackers_has_a_truth_value_that_no_digest_names(settings, is_truthful):
-    assert Config(**settings).truthful_scales is None
-    planned = dmtl.plan(Config(ranks=3, **settings)).config
-    assert planned.truthful_scales is is_truthful
-    assert "scales" not in to_toml(planned).replace("strict_scales", "")
-    stated = dmtl.plan(Config(ranks=3, truthful_scales=False, **settings)).config
+def test_the_plan_of_a_run_without_attackers_has_a_truth_value_that_no_digest_names():
+    assert Config().truthful_scales is None
+    planned = dmtl.plan(Config(ranks=3)).config
+    assert planned.truthful_scales is True
+    assert "scales" not in to_toml(planned)
+    stated = dmtl.plan(Config(ranks=3, truthful_scales=False)).config
     assert hash_config(planned) == hash_config(dmtl.plan(planned).config) == hash_config(stated)
 
 
@@ -69,19 +68,13 @@ def test_the_plan_of_a_run_without_attackers_has_a_truth_value_that_no_digest_na
         ({"truthful_scales": True}, "cd8f91af"),
         ({"byzantine": 1}, "1a662bda"),
         ({"byzantine": 1, "truthful_scales": False}, "db3e5a9b"),
-        ({"byzantine": 1, "format": 19}, "db3e5a9b"),
     ],
 )
 def test_settings_keep_the_digests_of_release_0_20_0(settings, digest):
     assert hash_config(parse_config(settings)).startswith(digest)
 
 
-def test_a_study_on_ranks_passes_a_setting_that_differs_from_the_default_of_its_format():
-    config = parse_config({"format": 8, "inactive_links": "ignored"})
-    assert parse_config(tomllib.loads(_format_stated_settings(config))) == config
-
-
-@pytest.mark.parametrize(("settings", "is_truthful"), [({"format": 19}, True), ({"truthful_scales": False}, False)])
-def test_learning_alone_has_true_scales_in_stored_studies_and_takes_stated_false_ones(settings, is_truthful):
+@pytest.mark.parametrize(("settings", "is_truthful"), [({}, True), ({"truthful_scales": False}, False)])
+def test_learning_alone_has_true_scales_and_takes_stated_false_ones(settings, is_truthful):
     config = parse_config({"algorithm": "local:best=true", "ranks": 4, "byzantine": 1, "force": True, **settings})
     assert dmtl.plan(config).config.truthful_scales is is_truthful

@@ -10,6 +10,7 @@ import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.experiment.config import parse_config
+from dmtl.formats.migration import migrate_settings
 from dmtl.screens import CSPlus, GeometricMedian, Krum, Median, TrimmedMean, compiled
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.waiting import TIMEOUT
@@ -75,7 +76,7 @@ def test_the_setting_keeps_numpy_and_ranks_can_compare_it(monkeypatch):
 
 
 def test_stored_runs_keep_numpy():
-    assert parse_config({"format": 2, "algorithm": "diffusion"}).sums == "numpy"
+    assert parse_config(migrate_settings({"format": 2, "algorithm": {"name": "diffusion"}})).sums == "numpy"
 
 
 def test_a_small_run_does_not_load_numba():

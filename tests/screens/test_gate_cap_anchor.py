@@ -454,12 +454,6 @@ def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_step_clipping()
     assert plan(parse_config({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
     same = plan(parse_config({**MULTI, "screen": "auto", "partition": "iid"})).config
     assert (same.screen, same.held_out) == ([{"name": "step-clipping", "min_scale": 1.0, "tolerance": np.inf}], 0.0)
-    attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9, "format": 8}
-    for topology, among in (("complete", 3), ("exponential", 2)):  # Format 8 counted the attackers.
-        planned = plan(
-            parse_config({**attacked, "topology": topology, "byzantine": [{"ranks": [0, 1, 5], "attack": "alie"}]})
-        )
-        assert planned.config.screen == [{"name": "trimmed-mean", "b": among}]
     piped = plan(parse_config({**MULTI, "screen": "clip:tau=1+auto"})).config
     assert [part["name"] for part in piped.screen] == ["clip", "gate-cap-anchor"]
 

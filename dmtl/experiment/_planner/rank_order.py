@@ -23,8 +23,6 @@ from dmtl.experiment.config import Config, read_settings_file
 from dmtl.experiment.specs import Spec, describe_as_spec, make_from_spec
 from dmtl.experiment.user_code import is_import_path
 
-__all__ = ["can_name_nodes", "choose_rank_order", "has_former_order"]
-
 
 def choose_rank_order(config: Config) -> tuple[str, str]:
     """Return the value that replaces ``rank_order="auto"``, and the reason if it is not ``"tasks"``."""

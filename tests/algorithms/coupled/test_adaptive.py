@@ -14,7 +14,6 @@ from dmtl.algorithms.coupled._posteriors import make_posterior
 from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
-from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core.node import Node
 from dmtl.data import Dataset
@@ -258,11 +257,11 @@ def test_false_scales_neither_hide_an_echo_nor_widen_the_limit_of_the_last_step(
     models = local.model + np.geomspace(0.01, 20, 30)[:, None]
     echoes = []
 
-    def move_far(step, rows, neighbours):
+    def move_far(rows, neighbours):
         echoes.append(neighbours.echoes.tolist())
         return truths[0] + 1e6
 
-    monkeypatch.setattr(GroupStep, "personalise", move_far)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.limiting_step.personalise_from_neighbours", move_far)
     for scales in (None, *(np.eye(6) + 1e-6)):
         limited = limit_model(task, local, local.model, models, models, 31, scales)
         assert own.geometry.measure(limited - local.model) <= 2 * own.error
@@ -294,7 +293,6 @@ def plan(**settings):
         ({"personalise": False}, 1),
         ({"topology": "ring"}, 1),
         ({"tune": "strength"}, 1),
-        ({"format": 10}, 1),
     ],
     ids=str,
 )
@@ -320,8 +318,6 @@ def test_the_automatic_screen_takes_it_only_where_the_strength_is_open(settings,
         ({"screen": "arc:f=1+auto"}, [1]),
         ({"algorithm": "laplacian:strength=1"}, []),
         ({"personalise": False}, []),
-        ({"format": 15}, []),
-        ({"format": 12}, []),
     ],
     ids=str,
 )

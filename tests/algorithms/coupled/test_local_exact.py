@@ -115,7 +115,6 @@ def test_a_loss_of_the_user_is_solved_if_it_has_a_proximal_map(tmp_path):
         {"algorithm": "local:exact=false"},
         {"task": "least-squares:batch=4"},
         {"task": "logistic:l2=0", "data": "synthetic:classes=2"},
-        {"format": 10},
     ],
 )
 def test_other_runs_keep_their_gradient_steps(settings):
@@ -124,9 +123,8 @@ def test_other_runs_keep_their_gradient_steps(settings):
     assert plan.config.rounds > 1
 
 
-@pytest.mark.parametrize("settings", [{}, {"format": 10}])
-def test_stored_settings_train_as_they_did(settings):
-    first = make_plan(**settings)
+def test_stored_settings_train_as_they_did():
+    first = make_plan()
     assert dmtl.plan(dmtl.load(tomllib.loads(to_toml(first.config)))).run_identity == first.run_identity
 
 

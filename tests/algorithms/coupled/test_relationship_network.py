@@ -11,7 +11,6 @@ from dmtl.algorithms.coupled.relationship_network import RelationshipNetwork, _l
 from dmtl.algorithms.wrappers.personal import Shared
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import CNN
@@ -118,7 +117,7 @@ def test_a_layer_of_pytorch_is_a_matrix_of_inputs_and_bias_by_outputs():
         assert np.array_equal(layer.extract_matrix(w[208:]), whole.extract_matrix(w))
 
 
-def test_stored_runs_keep_their_long_rows_and_too_long_ones_are_refused():
-    assert parse_config({"format": 9, "algorithm": {"name": "relationship-network"}}).algorithm["by_tensors"] is False
-    with pytest.raises(ConfigError, match="covariance of 32,896 inputs or outputs"):
-        network(GRAPH, RelationshipNetwork(step_size=MU, by_tensors=False), [build_cnn()] * 4)[0].start()
+def test_a_layer_with_too_long_rows_is_refused(monkeypatch):
+    monkeypatch.setattr("dmtl.algorithms.coupled.relationship_network._LONGEST_SIDE", 10)
+    with pytest.raises(ConfigError, match=r"covariance of [\d,]+ inputs or outputs"):
+        network(GRAPH, RelationshipNetwork(step_size=MU), [build_cnn()] * 4)[0].start()

@@ -12,7 +12,7 @@ import dmtl
 from benchmarks.robustness.empirical_bayes import Lead
 from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.algorithms._empirical_bayes.hedging import POSTERIOR_LOG_ODDS, choose_posterior_share, limit_quiet_share
-from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
+from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes, UnhedgedBayes
 from dmtl.algorithms._empirical_bayes.votes import ABSTAIN
 from dmtl.study.kept import build_linear_task
 from tests.algorithms.empirical_bayes.test_empirical_bayes import drawn, models
@@ -38,7 +38,7 @@ def test_a_run_that_ends_within_the_first_stage_has_learnt_alone(classes):
     rows = [replace(data, x=data.x * np.geomspace(0.1, 10, 8)) for data in drawn(rows=20, classes=classes, ranks=3)]
     expected = fit_baseline_models([build_linear_task(data) for data in rows])
     np.testing.assert_allclose(models(rows, "ring", rounds=2), expected, atol=1e-6)
-    assert not np.allclose(models(rows, "ring", "empirical-bayes:hedged=false", rounds=2), expected, atol=1e-3)
+    assert not np.allclose(models(rows, "ring", UnhedgedBayes(), rounds=2), expected, atol=1e-3)
 
 
 def test_ranks_with_different_classes_do_not_underfit():
@@ -56,7 +56,7 @@ def test_ranks_with_different_classes_do_not_underfit():
 @pytest.mark.parametrize("is_hedged", [True, False])
 def test_a_near_attacker_on_a_ring_does_not_oust_the_honest_neighbour(is_hedged):
     tasks = [build_linear_task(data) for data in drawn()]
-    method = EmpiricalBayes(hedged=is_hedged)
+    method = EmpiricalBayes() if is_hedged else UnhedgedBayes()
     result = dmtl.simulate("ring", tasks, method, byzantine={2: Lead(), 7: Lead()}, curves=False)
     victims = [result.states[rank].model for rank in (1, 3, 6, 8)]
     assert all(state.trust.min() == 1 for state in victims) == is_hedged
@@ -78,8 +78,3 @@ def test_chance_rarely_makes_a_task_with_half_of_the_typical_noise_quiet(rows):
     variances = 0.5 * np.random.default_rng(0).chisquare(rows - 1, 500) / (rows - 1)
     assert np.mean([limit_quiet_share(np.log(variance), 0.0, rows) < 1 for variance in variances]) < 0.05
     assert limit_quiet_share(ABSTAIN, 0.0, rows) == 1
-
-
-@pytest.mark.parametrize(("name", "number"), [("empirical-bayes", 9), ("auto", 3)])
-def test_earlier_formats_keep_their_method(name, number):
-    assert not dmtl.plan(dmtl.load({"algorithm": {"name": name}, "ranks": 3, "format": number})).method.hedged

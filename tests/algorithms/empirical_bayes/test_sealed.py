@@ -287,10 +287,11 @@ def test_features_that_only_tell_a_few_recordings_apart_are_not_selected(classes
         Dataset(x[:120], y[:120], x[:0], y[:0], x[120:], y[120:], classes, split_groups=recordings[:120])
     )
     ridge = task.alone()[0]
+    ungrouped = build_linear_task(Dataset(x[:120], y[:120], x[:0], y[:0], x[120:], y[120:], classes))
     models = (
         ridge,
         Judge(task, ridge).fit_without_records()[0],
-        Judge(task, ridge, is_former=True).fit_without_records()[0],
+        Judge(ungrouped, ridge).fit_without_records()[0],
     )
     of_ridge, by_groups, by_rows = (task.evaluate(model)["test_loss" if classes else "test_rmse"] for model in models)
     assert by_groups < 1.05 * of_ridge < by_rows

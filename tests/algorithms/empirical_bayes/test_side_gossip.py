@@ -43,24 +43,18 @@ def test_auto_keeps_the_gain_of_gossip_and_ranks_that_cannot_afford_it_use_the_r
     [
         ({}, True),
         ({"algorithm": "auto:trust_majority=false"}, False),
-        ({"format": 11}, False),
         ({"data": "synthetic:features=410"}, False),
         ({"data": "synthetic:classes=2", "algorithm": "auto:summaries=false"}, False),
     ],
     ids=str,
 )
-def test_only_new_runs_of_large_classifiers_that_trust_the_majority_gossip(settings, has_gossip):
+def test_only_large_classifiers_that_trust_the_majority_gossip(settings, has_gossip):
     assert bool(dmtl.plan(dmtl.load(DIGITS | {"algorithm": "auto"} | settings)).algorithm.gossip) == has_gossip
 
 
-def test_a_run_of_format_18_keeps_its_limit_of_4000_columns_for_gossip():
-    def has_gossip(features, **settings):
-        settings |= {"data": f"synthetic:classes=2,rows=6,features={features}", "ranks": 3, "algorithm": "auto"}
-        return bool(dmtl.plan(dmtl.load(settings)).algorithm.gossip)
-
-    assert has_gossip(4000)
-    assert has_gossip(3999, format=18)  # The intercept is a column too.
-    assert not has_gossip(4000, format=18)
+def test_a_classifier_of_over_4000_columns_gossips():
+    settings = {"data": "synthetic:classes=2,rows=6,features=4000", "ranks": 3, "algorithm": "auto"}
+    assert dmtl.plan(dmtl.load(settings)).algorithm.gossip
 
 
 @pytest.mark.parametrize(("clusters", "signal", "bounds"), [(1, 0.3, (0.7, 1)), (4, 0.3, (0, 0.4)), (1, 0, (0, 0.05))])

@@ -61,12 +61,8 @@ def test_a_configuration_made_in_python_gets_the_same_choice():
         ({"screen": "median", "topology": "complete"}, "a screen"),
         ({"compressor": "bfloat16"}, "compressed"),
         ({"stop": "settled=0.1%"}, "--stop"),
-        ({"time_varying": "matching", "format": 13}, "earlier release"),
-        ({"transport": "simulated-async", "format": 13}, "earlier release"),
-        ({"rounds": 3, "format": 13}, "--rounds gives fewer"),
         ({"time_varying": "matching", "topology": "complete", "ranks": 300}, "GB of messages"),
         ({"data": "synthetic:rows=20,features=500"}, "501 parameters is too large"),
-        ({"format": 3}, "earlier release"),
     ],
 )
 def test_otherwise_it_is_empirical_bayes_with_the_reason(settings, reason):

@@ -133,11 +133,6 @@ def test_a_late_second_version_exposes_its_author_where_it_arrives_and_changes_n
     assert np.array_equal(*(np.delete(models, [0, *witnesses], axis=0) for models in (result.models, forged.models)))
 
 
-def test_a_stored_run_on_a_changing_graph_keeps_its_schedule():
-    plan = dmtl.plan(dmtl.load({"algorithm": "mixed-model", "ranks": 6, "time_varying": "matching", "format": 13}))
-    assert plan.algorithm.session.schedule == schedule.Schedule(slots=3, passes=1, period=98, delay=0)
-
-
 def check_models(folder):
     commands.dmtl(*COMMAND, f"--out={folder / 'perfect'}")
     for rank in range(3):

@@ -52,10 +52,8 @@ def test_rare_events_need_more_tasks_than_their_rows_suggest():
     assert count(2) == 25 * count(50)
 
 
-@pytest.mark.parametrize(
-    "settings", [{"format": 12}, {"algorithm": "auto:random=1"}, {"algorithm": "auto:nearest=130"}]
-)
-def test_earlier_runs_and_those_that_ask_for_it_keep_all_tasks(settings):
+@pytest.mark.parametrize("settings", [{"algorithm": "auto:random=1"}, {"algorithm": "auto:nearest=130"}])
+def test_runs_that_ask_for_it_keep_all_tasks(settings):
     assert len(get_sample(make_plan(130, **settings))) == 130
 
 

@@ -14,6 +14,7 @@ from dmtl._mixed.fit import WIDTH_COUNTS, Prior
 from dmtl._mixed.likelihoods import make_class_contrasts
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design
+from dmtl.algorithms._empirical_bayes.method import UnhedgedBayes
 from dmtl.core._observations import Observations
 from dmtl.data import Dataset
 from dmtl.tasks import Softmax
@@ -215,7 +216,7 @@ def test_the_step_keeps_the_bound_on_unseen_effects(wider_model):
 
 @pytest.mark.parametrize(
     ("algorithm", "late_rounds", "steps"),
-    [("empirical-bayes", 0, 1), ("empirical-bayes", 2, 1), ("empirical-bayes:hedged=false", 0, 0)],
+    [("empirical-bayes", 0, 1), ("empirical-bayes", 2, 1), (UnhedgedBayes(), 0, 0)],
 )
 def test_empirical_bayes_takes_the_step_once_also_after_a_late_start(monkeypatch, algorithm, late_rounds, steps):
     from dmtl.algorithms._empirical_bayes import method

@@ -230,11 +230,6 @@ def test_only_a_stated_step_size_of_drom_overshoots(form):
     )
 
 
-def test_earlier_formats_keep_the_warm_up_and_the_step_size():
-    assert make_plan("resilient-mtl", format=13).method.warm_up is None
-    assert make_plan("drom", format=13).method.step_size == "0.1/sqrt(t)"
-
-
 def test_a_stated_ridge_is_not_ignored_in_silence():
     assert any("l2" in warning for warning in make_plan(task="least-squares:l2=5").warnings)
 
@@ -307,7 +302,6 @@ def test_earlier_models_do_not_flatter_the_online_error_unnoticed(method, tmp_pa
     baseline = parse_config(make_baseline_config(merge_options(settings), planned))
     for config in (planned, baseline):
         assert dmtl.plan(config).node(0).start().x.any() == (method != "auto")
-    assert dmtl.plan(dmtl.load(settings | {"format": 15})).node(0).start().x.any() == (method == "dmtc")
 
 
 def test_the_catalogue_gives_a_stream_to_a_method_that_needs_one():

@@ -43,10 +43,9 @@ def test_a_fixed_table_is_scored_on_held_out_rows_and_the_stored_settings_repeat
         ({"stream": 1}, False),
         ({"algorithm": "resilient-mtl:rule=none"}, False),
         ({"algorithm": "resilient-mtl:score=next-batch"}, True),
-        ({"format": 8}, True),
     ],
 )
-def test_streams_named_scores_and_earlier_formats_keep_their_rows(settings, is_told):
+def test_streams_and_named_scores_keep_their_rows(settings, is_told):
     plan = make_plan(**settings)
     assert (plan.method.score, plan.config.held_out) == ("next-batch", 0)
     assert ("may never cooperate" in " ".join(plan.inferences)) == is_told

@@ -69,8 +69,8 @@ def test_the_warm_up_finds_the_leading_subspace_of_the_first_gradients():
     assert distance(states, top) < 1e-6
 
 
-@pytest.mark.parametrize(("settings", "verdict"), [("", "did not terminate"), (":settles=false", "stopped after")])
-def test_slow_progress_of_the_subspace_is_not_taken_for_convergence(settings, verdict, tmp_path):
+def test_slow_progress_of_the_subspace_is_not_taken_for_convergence(tmp_path):
     """The mean loss falls by less than 1 % between the first two checks, although it is far from its limit."""
     options = ["--data", "produc", "--tasks", "0-9", "--test", "0.7", "--stop", "settled=0.01%", "--rounds", "260"]
-    assert verdict in dmtl("run", *options, "--algorithm", f"shared-subspace{settings}", "--out", str(tmp_path)).stderr
+    result = dmtl("run", *options, "--algorithm", "shared-subspace", "--out", str(tmp_path))
+    assert "did not terminate" in result.stderr

@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-from dmtl.results.earlier.corrections import describe_correction
 
 import dmtl
 from dmtl.algorithms.wrappers._folds import descend_path
@@ -64,37 +63,33 @@ def test_frank_wolfe_does_not_end_a_trial_while_its_losses_jump(seed):
     assert measure_loss(stop=FOLD_TRIAL_STOP) < 1.1 * measure_loss(rounds=1500)
 
 
-def test_frank_wolfe_has_the_rounds_for_its_folds_and_a_stored_search_says_that_trials_are_longer():
+def test_frank_wolfe_has_the_rounds_for_its_folds():
     settings = {**SMALL, "algorithm": "frank-wolfe", "tune": "auto", "ranks": 24, "topology": "ring"}
     planned = plan(parse_config(settings))
     assert plan(parse_config({**settings, "rounds": planned.config.rounds})).config.tune_folds == 5
     assert plan(parse_config({**settings, "rounds": 20_000})).config.tune_folds == 1
-    assert not describe_correction(planned)
-    assert "trials are longer" in describe_correction(plan(parse_config({**settings, "format": 7})))
 
 
-def test_folds_keep_groups_whole_and_only_earlier_formats_keep_every_class_in_training():
+def test_folds_keep_groups_whole_and_hold_out_a_rare_class_too():
     groups = np.arange(42) // 2
     y = np.where(groups == 20, 2, groups % 2)
     x = np.zeros((42, 1))
     data = Dataset(x, y, x[:0], y[:0], x[:0], y[:0], classes=3, split_groups=groups)
-    folds = assign_folds(data, 5, np.random.default_rng(0), keeps_classes=True)
+    folds = assign_folds(data, 5, np.random.default_rng(0))
     assert np.array_equal(folds[::2], folds[1::2])
-    assert [np.bincount(y[folds == fold]).tolist() for fold in range(5)] == [[4, 4]] * 5
-    assert np.array_equal(assign_folds(data, 5, np.random.default_rng(0)), np.where(y == 2, 0, folds))
+    assert [np.bincount(y[folds == fold]).tolist() for fold in range(5)] == [[4, 4, 2], *[[4, 4]] * 4]
 
 
-@pytest.mark.parametrize(("changes", "expected"), [({}, "1"), ({"format": 8}, "0.01")])
-def test_tasks_without_an_event_do_not_decide_the_vote(changes, expected, tmp_path):
+def test_tasks_without_an_event_do_not_decide_the_vote(tmp_path):
     # All tasks could have the same rate: four have no event among their ten rows, and two have one.
     task, row = np.divmod(np.arange(60), 10)
     x = np.random.default_rng(0).normal(size=(60, 1))
     np.savez(tmp_path / "rows.npz", X=x, y=1 * (task < 2) * (row == task), task=task)
     settings = {"data": str(tmp_path / "rows.npz"), "task": "logistic", "topology": "complete", "test": 0.0}
-    planned = plan(parse_config({**settings, "algorithm": "laplacian", "tune": "strength=1:0.01", **changes}))
+    planned = plan(parse_config({**settings, "algorithm": "laplacian", "tune": "strength=1:0.01"}))
     nodes = planned.nodes(range(6))
     state = run_nodes(nodes, planned.config.rounds)[0].model
-    assert nodes[0].algorithm.list_labels(state)[0] == f"strength={expected}"
+    assert nodes[0].algorithm.list_labels(state)[0] == "strength=1"
 
 
 def test_the_losses_are_those_of_exact_ridge_regressions_on_each_fold():

@@ -5,7 +5,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._alone import fit_alone_with_cache, fit_baseline_models
-from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
+from dmtl.algorithms.wrappers._personalised.nearest_step import find_echoes, personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.data import Dataset
 from dmtl.screens import AnchoredMedian
@@ -70,7 +70,7 @@ def test_a_neighbour_whose_first_or_last_model_echoes_the_local_one_is_left_out(
     first, last = 3 * np.random.default_rng(0).normal(size=(2, 5, task.dim))
     first[0] = own.local.model
     last[1] = own.local.model
-    is_echo = personalise_by_groups.find_echoes(own, *map(own.geometry.get_slopes, (first, last)))
+    is_echo = find_echoes(own, *map(own.geometry.get_slopes, (first, last)))
     assert is_echo.tolist() == [[True, False, False, False, False], [False, True, False, False, False]]
 
 

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import networkx as nx
 import numpy as np
 import pytest
-from dmtl.results.earlier.corrections import describe_correction
 from scipy.special import logsumexp, softmax
 
 import dmtl
@@ -258,31 +257,6 @@ def test_a_finished_run_resumes_with_the_same_bits(tmp_path):
     check_equal(tmp_path / "whole", tmp_path / "parts", 10)
 
 
-@pytest.mark.parametrize(
-    ("number", "loss", "is_corrected"), [(8, "logistic", True), (8, "least-squares", False), (9, "logistic", False)]
-)
-def test_a_run_of_format_8_with_two_classes_names_its_corrected_last_step(tmp_path, number, loss, is_corrected):
-    generator = np.random.default_rng(0)
-    rows = np.column_stack((np.arange(90) % 3, generator.normal(size=90), generator.integers(2, size=90)))
-    np.savetxt(tmp_path / "rows.csv", rows, "%g", ",", header="site,x,y", comments="")
-    data = ("--data", f"file:path={tmp_path / 'rows.csv'},task=site,target=y", "--task", loss)
-    settings = ("--topology", "complete", "--screen", "median", "--personalise")
-    begun = commands.dmtl("run", *data, *settings, "--rounds", "2", "--out", str(tmp_path / "run"))
-    assert begun.code == 0, begun.stderr
-    stored = tmp_path / "run" / "config.toml"
-    stored.write_text(stored.read_text().replace("format = 20", f"format = {number}"))
-    resumed = commands.dmtl("run", "--resume", str(tmp_path / "run"), "--rounds", "3")
-    assert resumed.code == 0, resumed.stderr
-    assert ("last step now personalises" in " ".join(resumed.stderr.split())) == is_corrected
-    assert ("local classifiers weigh" in " ".join(resumed.stderr.split())) == (loss == "logistic")
-
-
-def test_a_wide_run_of_format_8_names_its_corrected_last_step():
-    settings = {"data": "digits", "ranks": 4, "algorithm": "diffusion", "personalise": True}
-    warnings = [describe_correction(dmtl.plan(dmtl.load(settings | {"format": n}))) for n in (8, 9)]
-    assert ["last step now personalises" in warning for warning in warnings] == [True, False]
-
-
 def test_a_time_limit_ends_with_the_last_step(tmp_path):
     limit = ("--transport", "simulated-async", "--pace", "0.1", "--seconds", "1", "--rounds", "1000")
     done = commands.dmtl(*RUN, *limit, "--out", str(tmp_path))
@@ -296,8 +270,6 @@ def test_a_time_limit_ends_with_the_last_step(tmp_path):
     [
         {"personalise": False},
         {"screen": "median"},
-        {"format": 7},
-        {"partition": "iid", "format": 8},
         {"partition": "iid", "data": "digits"},
         {"algorithm": "auto"},
     ],

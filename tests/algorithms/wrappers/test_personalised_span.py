@@ -73,10 +73,6 @@ def test_sparse_rows_that_fit_no_array_keep_their_former_plan(max_entries, monke
     assert bool(dmtl.plan(dmtl.load(settings), ranks=4).config.personalise) == (max_entries > 1000)
 
 
-def test_the_settings_of_an_earlier_study_keep_their_plan():
-    assert not plan_gossip(1024, format=18).config.personalise
-
-
 def test_a_run_that_is_too_wide_says_what_it_loses():
     (decision,) = (one for one in get_decision_log(plan_gossip(4300)).decisions if one.setting == "personalise")
     assert decision.notice is Notice.LOG

@@ -131,7 +131,6 @@ def test_a_metric_for_which_higher_is_better_must_rise_to_its_goal(algorithm):
     [
         {"stop": "test_rmse=9", "test": 0},
         {"stop": "test_r2=0.1", "data": "synthetic:rows=5,features=2", "test": 0.2},  # One test row has no variance.
-        {"stop": "val_loss=9", "format": 11},
     ],
     ids=str,
 )
@@ -193,7 +192,6 @@ def test_models_that_oscillate_behind_a_screen_end_at_the_first_check_after_1000
         pytest.param(Circling(0, 1e-5), {}, id="the models drift"),
         pytest.param(Circling(1e-3), {"screen": "average"}, id="no screen"),
         pytest.param(Circling(1e-3), {"stop": "settled=0.009%"}, id="another criterion"),
-        pytest.param(Circling(1e-3), {"format": 19}, id="stored run"),
     ],
 )
 def test_other_runs_go_on(method, settings):

@@ -10,7 +10,6 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
-from dmtl.results.earlier.corrections import describe_correction
 
 from dmtl import load, simulate
 from dmtl.algorithms import Diffusion
@@ -31,7 +30,6 @@ WITHHELD = {
     "It only saves time or space.": "meanwhile _joint_rounds _keeps_model _prepare _shorten_final",
     "Only the last step has it, and the one wrapper around that forwards it.": "_finish _get_iterate",
     "Only the mixed model has it, which is never wrapped.": "_count_messages",
-    "It is deprecated, and nothing reads it.": "sublinear unpenalised uses_rank_numbers",
     "A bound need not hold for the wrapper's model or objective.": "optimality_gap",
 }
 """The members that `Wrapped` does not forward, by the reason."""
@@ -87,18 +85,3 @@ def test_a_method_ends_by_itself_despite_a_stopping_rule():
     results = [simulate("complete", quadratics(4), Impatient(), rounds=9, stop=stop) for stop in ("", "stalled=500")]
     assert results[0].history["round"][-1] < 9
     np.testing.assert_array_equal(results[0].models, results[1].models)
-
-
-@pytest.mark.parametrize(
-    ("settings", "is_corrected"),
-    [
-        ({"algorithm": "fedem", "screen": "loss-weighted", "personalise": True}, True),
-        ({"algorithm": "fedem", "screen": "loss-weighted"}, False),
-        ({"algorithm": "fedem", "stop": "stalled=50"}, False),
-        ({"algorithm": "local-gossip", "stop": "stalled=50"}, True),
-        ({"algorithm": "diffusion", "screen": "bucketing+median", "stop": "stalled=50"}, True),
-    ],
-)
-def test_a_stopped_run_of_an_earlier_release_says_that_it_is_corrected(settings, is_corrected):
-    assert bool(describe_correction(plan_for_runner(load(RUN | settings | {"format": 9})))) == is_corrected
-    assert not describe_correction(plan_for_runner(load(RUN | settings)))

@@ -174,11 +174,6 @@ def test_an_option_gives_way_to_the_screened_form(method, options):
     assert len(run.warnings) == len(options)
 
 
-def test_settings_of_format_9_keep_their_plain_form():
-    run = make_plan(algorithm="dmtrl", screen="auto", stop="stalled=50", format=9)
-    assert (run.method.screened, run.config.stop, run.config.personalise) == (False, "stalled=50", None)
-
-
 @pytest.mark.parametrize("method", ["pmtl", "frank-wolfe"])
 def test_a_method_without_a_defence_gets_the_last_step_even_for_equal_tasks(method):
     settings = {"data": "digits", "partition": "iid", "screen": "auto"}

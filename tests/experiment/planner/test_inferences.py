@@ -80,10 +80,9 @@ def test_a_poison_alone_gets_no_attack():
 
 
 @pytest.mark.parametrize("byzantine", [3, "100%", "90%", [0, 1, 2]])
-def test_a_run_without_an_honest_rank_is_refused_unless_it_was_stored(byzantine):
+def test_a_run_without_an_honest_rank_is_refused(byzantine):
     with pytest.raises(dmtl.CompatibilityError, match="no rank is honest"):
         plan(ranks=3, byzantine=byzantine, force=True)
-    assert len(plan(ranks=3, byzantine=byzantine, format=7).byzantine) == 3
 
 
 @pytest.mark.parametrize("ranks", [2, 3, 5, 7, 8, 21, 200])

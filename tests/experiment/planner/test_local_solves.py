@@ -6,7 +6,6 @@ import pytest
 import dmtl
 from dmtl.runtime.runner import Runner
 from dmtl.study._shared_solver import choose_solvers
-from dmtl.study.runs import run_once
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -33,7 +32,6 @@ def train(**settings):
         ({"algorithm": "laplacian:step_size=0.1"}, "gradient"),
         ({"task": "least-squares:batch=2"}, "gradient"),
         ({"data": "digits", "partition": "shards", "algorithm": "laplacian:strength=1"}, "gradient"),
-        ({"format": 9}, "gradient"),
     ],
 )
 def test_the_solver_is_chosen_once_and_stored(settings, solver):
@@ -67,11 +65,6 @@ def test_a_tuned_run_has_the_rounds_of_its_trials_and_of_an_untuned_run(settings
 )
 def test_the_cells_of_a_study_share_the_slowest_solver(screens, solver):
     assert choose_solvers(RUN | {"screen": screen} for screen in screens.split()) == {"laplacian": {"solver": solver}}
-
-
-def test_settings_of_format_9_end_with_the_errors_of_their_release():
-    run = run_once("", RUN | {"screen": "auto", "rounds": 10, "format": 9})
-    assert sum(row["test_rmse"] for row in run.rows) == pytest.approx(3.0200809693968313)
 
 
 def test_a_named_screen_keeps_the_stopping_rule_of_a_tuned_run():

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from dmtl.legacy._unrecorded_plans import can_stored_run_personalise
 
 import dmtl
 from dmtl.experiment.registry import BUILTIN
@@ -24,7 +23,7 @@ def can_personalise(method):
 def test_personalising_is_advised_exactly_where_the_planner_allows_it(method):
     stored = msgspec.to_builtins(dmtl.plan(dmtl.load(SETTINGS | {"algorithm": method})).config)
     is_recorded = stored["planning"].get("can_personalise", False)
-    assert is_recorded == can_stored_run_personalise(stored) == can_personalise(method)
+    assert is_recorded == can_personalise(method)
 
 
 @pytest.mark.parametrize(

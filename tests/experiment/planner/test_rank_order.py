@@ -76,16 +76,18 @@ def test_numbers_count_the_nodes_and_say_so(settings):
     assert list_sites(make_plan(**settings, rank_order="tasks")) == SITES
 
 
-@pytest.mark.parametrize("settings", [{"byzantine": 2}, {"byzantine": "Birr"}, {"byzantine": "1,"}, {"format": 9}])
+@pytest.mark.parametrize(
+    "settings", [{"byzantine": 2}, {"byzantine": "Birr"}, {"byzantine": "1,"}, {"rank_order": "former"}]
+)
 def test_stored_settings_give_the_same_run(settings):
     planned = make_plan(**settings)
     again = plan(parse_config(tomllib.loads(to_toml(planned.config))))
     assert [*describe_sites(again).items()] == [*describe_sites(planned).items()]
 
 
-def test_format_9_draws_in_the_order_of_the_nodes():
-    stored = make_plan(format=9, byzantine=2)
-    reordered = make_plan("ring", tasks=",".join(NODES), byzantine=2, truthful_scales=False)
+def test_the_order_of_stored_runs_draws_in_the_order_of_the_nodes():
+    stored = make_plan(rank_order="former", byzantine=2)
+    reordered = make_plan("ring", tasks=",".join(NODES), byzantine=2)
     assert [*describe_sites(stored).items()] == [*describe_sites(reordered).items()]
 
 

@@ -65,11 +65,13 @@ def test_uneven_curvatures_keep_rho_lower_on_a_long_ring():
 
 @pytest.mark.every_case
 @pytest.mark.parametrize(("method", "data"), [("pdmm", "synthetic"), ("dadmm", "synthetic"), ("dadmm", "digits")])
-def test_a_short_run_keeps_the_declared_rho_also_when_it_is_resumed(method, data):
+def test_a_short_run_keeps_the_declared_rho_also_when_it_is_resumed(method, data, monkeypatch):
     settings = {"ranks": 24, "algorithm": method, "data": data, "rounds": 5}
-    former = dmtl.simulate("ring", **settings, format=18)
-    np.testing.assert_allclose(dmtl.simulate("ring", **settings).models, former.models)
     first = dmtl.plan(parse_config(settings))
+    with monkeypatch.context() as patch:
+        patch.setattr("dmtl.experiment._planner.rho._is_exact", lambda *_: False)
+        declared = dmtl.simulate("ring", **settings)
+    np.testing.assert_allclose(dmtl.simulate("ring", **settings).models, declared.models)
     assert dmtl.plan(parse_config(tomllib.loads(to_toml(first.config)) | {"rounds": 500})).method == first.method
 
 
@@ -104,10 +106,9 @@ def test_standardised_tasks_get_the_same_rho_as_objects_and_by_name(rows):
     ids=["even", "one large", "one small", "all large", "nearly collinear"],
 )
 def test_rho_rises_only_if_the_columns_have_no_flat_direction(tmp_path, mixing, may_rise):
-    former = plan_ring(tmp_path, lambda x: x @ mixing, format=19).method.rho
     plan = plan_ring(tmp_path, lambda x: x @ mixing)
-    assert former > 1
-    assert plan.method.rho == plan_objects(plan).method.rho == (former if may_rise else 1)
+    assert plan.method.rho == plan_objects(plan).method.rho
+    assert plan.method.rho > 1 if may_rise else plan.method.rho == 1
 
 
 @pytest.mark.parametrize(("unscaled_count", "may_rise"), [(11, True), (13, False)])
@@ -127,7 +128,6 @@ def test_dadmm_moves_far_only_in_a_run_that_is_long_enough():
     digits = {"algorithm": "dadmm", "data": "digits", "ranks": 8, "partition": "shards"}
     declared, short, long = (plan_method(**digits, rounds=rounds).rho for rounds in (5, 30, 60))
     assert declared == short > 100 * long
-    assert plan_method(**digits, rounds=30, format=19).rho == long
     # A shorter distance needs fewer rounds, and so do the exact local solves of 'pdmm'.
     assert (
         plan_method(algorithm="dadmm", data="synthetic:rows=8", rounds=12).rho
@@ -180,7 +180,6 @@ def test_sigma_is_never_raised():
         {"time_varying": "matching"},
         {"task": "logistic:l2=0", "data": "synthetic:classes=2"},
         {"topology": "ring", "ranks": 1},
-        {"format": 18},
     ],
 )
 def test_a_stated_value_stays_and_so_does_one_on_which_the_result_could_depend(settings):
@@ -228,10 +227,7 @@ def test_a_subclass_may_say_itself_how_it_is_copied():
 
 
 def test_a_study_tells_an_unstated_value_from_the_same_stated_one():
-    for settings, count in (({}, 2), ({"format": 19}, 1)):
-        assert (
-            len({compute_run_key(DENSE | settings | {"algorithm": method}) for method in (PDMM(), PDMM(1.0))}) == count
-        )
+    assert len({compute_run_key(DENSE | {"algorithm": method}) for method in (PDMM(), PDMM(1.0))}) == 2
 
 
 def test_an_unstated_value_is_a_plain_number_that_any_library_can_store():

@@ -18,7 +18,6 @@ RUN = {"data": "synthetic:rows=20,features=3", "ranks": 5, "topology": "complete
     ("settings", "is_used"),
     [
         ({"screen": "auto", "rounds": 5}, True),
-        ({"screen": "auto", "rounds": 5, "format": 11}, False),
         ({"algorithm": "laplacian:strength=auto", "rounds": 5}, False),
         ({"algorithm": "local"}, True),
         ({"algorithm": "local:best=true"}, False),

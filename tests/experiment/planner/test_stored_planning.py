@@ -62,8 +62,6 @@ def test_a_default_that_overrides_a_stored_file_is_stated(flags, assignments):
         {"algorithm": "diffusion", "tune": "l2", "topology": "exponential:directed=true"},
         {"algorithm": "pmtl", "screen": "auto", "stop": "gap=1e-3", "tune": "l2"},
         {"algorithm": "laplacian", "screen": "median", "byzantine": 1},
-        TUNED | {"screen": "auto", "format": 9},
-        TUNED | {"screen": "auto", "format": 10},
     ],
 )
 def test_stored_settings_plan_the_same_run(settings):
@@ -81,13 +79,6 @@ def test_a_tuned_run_of_the_automatic_screen_keeps_its_fixed_length_with_another
 def test_evaluations_do_not_remove_a_stopping_criterion():
     settings = TUNED | {"screen": "anchored-median", "rounds": 600}
     assert make_plan(**settings, eval_every=100).config.stop == make_plan(**settings).config.stop != ""
-
-
-def test_a_tuned_run_of_format_10_is_still_recognised_by_its_values():
-    stored = store(make_plan(**TUNED, screen="auto", format=10)) | {"format": 10}
-    del stored["planning"]
-    assert dmtl.plan(parse_config(stored)).config.stop == ""
-    assert dmtl.plan(parse_config(stored | {"format": 11})).config.stop
 
 
 @pytest.mark.parametrize("change", [{"screen": "median"}, {"algorithm": "diffusion"}])
