@@ -153,7 +153,7 @@ def test_off_the_complete_graph_any_array_has_the_rule_for_models(attackers):
     np.testing.assert_array_equal(*(spawn_and_record(partial(train, kind), **options)[0] for kind in (None, "model")))
 
 
-def test_a_state_whose_arrays_were_guessed_on_a_ring_resumes_with_the_rule_for_models_and_says_so():
+def test_a_state_whose_arrays_were_guessed_on_a_ring_resumes_with_the_rule_for_models():
     options = {"ranks": 6, "topology": "ring", "screen": "step-clipping"}
     states = dmtl.spawn(lambda: train_in_place(30, 3), **options)
     expected, text = spawn_and_record(lambda: train_in_place(30, 2, states)[0], **options)
@@ -161,9 +161,10 @@ def test_a_state_whose_arrays_were_guessed_on_a_ring_resumes_with_the_rule_for_m
     for _, state in states:
         (lane,) = state["lanes"].values()
         lane |= {"memory.0.vector_content": np.array(Content.UNKNOWN), "memory.0.is_drifting": np.array(False)}
+        del state["version"]
     models, text = spawn_and_record(lambda: train_in_place(30, 2, states)[0], **options)
     np.testing.assert_array_equal(models, expected)
-    assert text.count("now clips them like models") == 1
+    assert text.count("an earlier release") == 1
 
 
 def test_a_rank_whose_gradient_overflows_is_not_hidden_by_the_median():
@@ -312,41 +313,6 @@ def test_metrics_beside_longer_arrays_are_not_said_to_drift():
                 peer.average(0.8**epoch * np.array([1, 1 + 0.01 * peer.rank]) * (-1) ** epoch)
 
     assert "gradients" not in spawn_and_record(train, topology="ring")[1]
-
-
-@pytest.mark.every_case
-@pytest.mark.parametrize(
-    ("options", "words"),
-    [
-        ({"screen": "auto"}, "tolerance"),
-        ({"screen": "step-clipping:tolerance=1.4"}, "tolerance"),
-        ({"screen": "step-clipping"}, ""),
-        ({"method": "auto"}, "cluster"),
-    ],
-    ids=str,
-)
-def test_a_loop_of_format_17_says_once_that_it_goes_on_under_a_new_rule(options, words):
-    def train(states=None):
-        with dmtl.join(topology="complete", **options) as peer:
-            if states:
-                peer.load_state_dict(states[peer.rank])
-            model = np.zeros(30)
-            for noise in np.random.default_rng(peer.rank).normal(size=(3, 30)):
-                model = peer.average(model, kind="model") + 1 + noise
-            return peer.state_dict()
-
-    def resume(states):
-        with warnings.catch_warnings(record=True, action="always") as caught:
-            states = dmtl.spawn(partial(train, states), ranks=5)
-        return states, [str(warning.message) for warning in caught if "earlier version" in str(warning.message)]
-
-    states = dmtl.spawn(train, ranks=5)
-    for state in states:
-        del state["format"]
-    assert not resume([state | {"auto_screen_format": 18} for state in states])[1]
-    states, texts = resume([state | {"auto_screen_format": 17} for state in states])
-    assert [words in text for text in texts] == [True] * bool(words)
-    assert options == {"screen": "auto"} or not resume(states)[1]  # That screen keeps its format.
 
 
 @pytest.mark.every_case

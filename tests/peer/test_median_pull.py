@@ -49,37 +49,44 @@ def test_a_resumed_loop_has_the_bits_of_a_whole_one():
     assert have_equal_models(train(), train(rounds=range(2, 4), resumed=train(rounds=range(2))))
 
 
-def test_a_state_of_an_earlier_release_resumes_with_the_bounded_pull_however_often_it_is_saved():
-    # Before its first exchange, the state of release 0.4.0 differed from today's only by the missing key.
-    earlier = train(rounds=())
+def resume_as_earlier(sites):
+    """Go on from states that have no version, and check that one sentence says so."""
+    for _, state in sites:
+        del state["version"]
+    with pytest.warns(UserWarning, match="an earlier release") as caught:
+        resumed = train(rounds=range(2, 4), resumed=sites)
+    assert len(caught) == 1
+    return resumed
+
+
+def test_a_state_in_which_auto_was_the_bounded_pull_goes_on_with_the_median_pull():
+    earlier = train(rounds=range(2), method="bounded-pull")
     for _, state in earlier:
-        del state["earlier_auto"]
-    whole = train(rounds=range(2, 4), resumed=train(rounds=range(2), resumed=earlier))
-    assert have_equal_models(whole, train(method="bounded-pull"))
-    assert not have_equal_models(whole, train())
+        state["earlier_auto"] = True
+    without_memory = [(w, state | {"lanes": {}, "models": {}}) for w, state in earlier]
+    resumed = resume_as_earlier(earlier)
+    assert have_equal_models(resumed, train(rounds=range(2, 4), resumed=without_memory))
+    assert not have_equal_models(resumed, train(method="bounded-pull"))
 
 
 @pytest.mark.parametrize("checks", ["false", "true"])
-def test_a_state_without_the_checks_or_a_borrowed_part_resumes_without_them(checks):
+def test_a_state_without_the_checks_or_a_borrowed_part_gains_them_and_keeps_its_statistics(checks):
     # In releases 0.5.0 and 0.6.0 'auto' was 'median-pull' with these settings, and its probes lacked some arrays.
     earlier = train(rounds=range(2), method=f"median-pull:checks={checks}")
-    named = train(method=f"median-pull:checks={checks}")
-    state = train(rounds=range(2))
-    for (_, old), (_, new) in zip(earlier, state, strict=True):
+    for (_, old), (_, new) in zip(earlier, train(rounds=range(2)), strict=True):
         for (name, group), new_group in zip(old["models"].items(), new["models"].values(), strict=True):
             old["models"][name] = group | {"key": new_group["key"]}
-    assert have_equal_models(train(rounds=range(2, 4), resumed=earlier), named)
-    assert not have_equal_models(named, train())
+    (group,) = resume_as_earlier(earlier)[0][1]["models"].values()
+    assert group["probes"]["0.borrowed"].any()
+    assert group["probes"]["0.rounds"] == 3
 
 
-def test_a_state_whose_checks_took_votes_away_goes_on_with_the_corrected_rule_and_says_so():
+def test_a_state_whose_record_lacks_an_array_keeps_its_count_of_rounds():
     earlier = train(rounds=range(2))
     for _, state in earlier:
         for group in state["models"].values():
-            del group["keeps_votes"], group["probes"]["0.borrowed"], group["record"]["mean_scores"]
-    with pytest.warns(UserWarning, match="most of the votes"):
-        resumed = train(rounds=range(2, 4), resumed=earlier)
-    (group,) = resumed[0][1]["models"].values()
+            del group["probes"]["0.borrowed"], group["record"]["mean_scores"]
+    (group,) = resume_as_earlier(earlier)[0][1]["models"].values()
     assert group["probes"]["0.borrowed"].any()
     assert group["record"]["rounds"] == 3
 

@@ -409,7 +409,7 @@ def test_a_dropped_module_is_freed_and_its_sum_with_the_next_exchange():
 def test_a_rank_that_resumes_behind_the_others_begins_a_later_module_in_their_round():
     def train():
         with dmtl.join() as peer:
-            peer.load_state_dict({"averages": 3 * peer.rank})
+            peer.load_state_dict({"averages": 3 * peer.rank, "version": dmtl.__version__})
             for _ in range(2):
                 take_step(peer, make_own_layers(0), 0)
             return [channel.view.round for channel in peer._scheduler.channels.values()]

@@ -226,6 +226,6 @@ def test_files_of_earlier_releases_restore_also_after_a_death(tmp_path, more):
     for rank, averages in ((0, 9), (0, 10), (1, 9), (1, 10), (2, 2), (2, 3)):
         (folder := tmp_path / f"saved-{averages:09d}").mkdir(exist_ok=True)
         torch.save({"w": torch.tensor([averages]), "epoch": averages, **more}, folder / f"rank-{rank:04d}.pt")
-    with pytest.warns(UserWarning, match="rank 2 did not save"):
+    with pytest.warns(UserWarning, match="an earlier release"), pytest.warns(UserWarning, match="rank 2 did not save"):
         assert dmtl.spawn(train, ranks=3) == [({"epoch": 10}, w, 10) for w in (10, 10, 3)]
     assert not [*tmp_path.glob("saved-0*")]
