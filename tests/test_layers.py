@@ -132,17 +132,6 @@ def test_folders_import_only_from_those_before_them():
                 assert not ({mine, theirs} <= APART and mine != theirs), f"{name} imports {other}"
 
 
-def test_the_core_knows_nothing_of_the_former_interface_and_no_module_imports_by_a_former_path():
-    from dmtl.legacy.paths import resolve_module_path
-
-    for name, path in modules().items():
-        assert not (name.startswith("core") and any(other.startswith("legacy") for other in own(path))), name
-        paths = {other[5:] for other in imports(path, typing=True) if other.startswith("dmtl.")}
-        assert not {
-            other for other in paths if resolve_module_path(other) != other or other in ("types", "capabilities")
-        }, name
-
-
 def test_no_modules_import_each_other_in_a_circle():
     """Imports inside functions and for type checkers count. A listing names its components for the latter only."""
     listings = {name for name, path in modules().items() if path.name == "__init__.py"}

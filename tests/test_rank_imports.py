@@ -42,7 +42,7 @@ UNUSED = (
     *("dmtl.experiment._auto", "dmtl.experiment._tuning_folds", "dmtl.results.report", "dmtl.runtime.links.arrivals"),
     *("importlib.metadata", "dmtl.algorithms.wrappers.certified", "dmtl.algorithms.wrappers.personal"),
     *("numpy.ma", "dmtl.tasks.torch", "dmtl.algorithms.wrappers.regrouped", "dmtl.cli._commands.models"),
-    *("dmtl.algorithms.wrappers.streamed", "dmtl.algorithms.wrappers.tuned", "dmtl.legacy._unrecorded_plans"),
+    *("dmtl.algorithms.wrappers.streamed", "dmtl.algorithms.wrappers.tuned"),
 )
 
 

@@ -88,7 +88,6 @@ def test_placed_byzantine_ranks_are_taken_as_they_are_and_b_stands_for_any():
     assert graph["robustness"] == {"least": 5, "most": 5}
     assert graph["connectivity"] == {"all": 8, "after_b": 7}
     assert verdicts["trimmed-mean"]["why"] == "robustness 5 >= 2b + 1 = 3"
-    assert report(byzantine=[{"ranks": list(range(9)), "attack": "nan"}], format=7) == [{"b": None}, {}]
 
 
 def test_without_byzantine_ranks_and_without_b_one_at_any_place_is_assumed():

@@ -24,14 +24,7 @@ from dmtl.experiment.specs import get_setting_types
 from dmtl.network.generators.files import find_bundled_graphs
 from tests.support.commands import dmtl
 
-SWITCHES_OF_EARLIER_FORMATS = {
-    *(("file", switch) for switch in ("by_type", "guessed", "revised", "by_codes", "strict", "by_names")),
-    ("samples", "revised"),
-    ("empirical-bayes", "hedged"),
-    ("median-pull", "lasting"),
-    ("relationship-network", "by_tensors"),
-    ("shared-subspace", "settles"),
-}
+SWITCHES_OF_STORED_RUNS = {("file", "by_type"), ("file", "guessed")}
 
 
 def output(*arguments):
@@ -77,7 +70,7 @@ def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
         assert places == sorted(places), name
         rows = text.splitlines()
         for setting in page.settings:
-            if (name, setting.name) in SWITCHES_OF_EARLIER_FORMATS:
+            if (name, setting.name) in SWITCHES_OF_STORED_RUNS:
                 assert not any(row.startswith(f"  {setting.name} ") for row in rows)
                 continue
             row = next(row for row in rows if row.startswith(f"  {setting.name} "))
@@ -149,15 +142,6 @@ def test_attacks_are_listed_by_the_knowledge_that_they_declare():
         for name in members:
             attack = read_page("attack", name).component
             assert KNOWLEDGE[attack(**attack.example).knowledge] == knowledge, name
-
-
-def test_a_switch_that_the_page_omits_still_works_and_is_in_the_json():
-    assert "hedged" not in output("show", "empirical-bayes")
-    assert plan(parse_config({"algorithm": "empirical-bayes:hedged=false"})).config.algorithm["hedged"] is False
-    (graph,) = (
-        entry for entry in json.loads(output("list", "graphs", "--json"))["topology"] if entry["name"] == "file"
-    )
-    assert "by_names" in [setting["name"] for setting in graph["settings"]]
 
 
 @pytest.mark.parametrize("command", ["fit", "run"])

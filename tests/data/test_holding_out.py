@@ -38,17 +38,12 @@ def test_no_fold_has_a_whole_class(tmp_path, is_shared):
             assert folds.sum() == 12
 
 
-def test_held_out_rows_differ_from_those_of_format_6_only_where_these_took_a_class(tmp_path):
-    losses = 0
+def test_held_out_rows_leave_a_rare_class_in_training(tmp_path):
     for seed in range(15):
-        earlier = plan_rare_class(tmp_path, seed=seed, held_out=0.6, standardise="none", format=6).dataset(0)
         data = plan_rare_class(tmp_path, seed=seed, held_out=0.6, standardise="none").dataset(0)
         assert data.y.any()
-        assert len(data.held_y) == len(earlier.held_y)
+        assert len(data.held_y)
         assert not set(data.x[:, 0]) & set(data.held_x[:, 0])
-        assert np.array_equal(data.x, earlier.x) == earlier.y.any()
-        losses += not earlier.y.any()
-    assert losses
 
 
 def test_a_class_with_one_group_is_learnt_except_in_a_cross_validation():

@@ -11,7 +11,6 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data import Samples
-from dmtl.formats.settings import fill_format_defaults
 from tests.support import commands
 
 X = np.random.default_rng(0).integers(0, 256, (90, 5, 6, 3), np.uint8)
@@ -116,11 +115,9 @@ def test_the_loss_decides_what_whole_targets_are(path, dtype):
     assert plan(path, task="least-squares").pool.classes == 2
 
 
-def test_samples_are_scaled_as_a_file_of_images_except_in_earlier_runs():
+def test_samples_are_scaled_as_a_file_of_images():
     np.savez("all.npz", x=X, y=Y % 2)
     np.testing.assert_allclose(plan("samples:own.py:stored").dataset(0).x, plan("all.npz").dataset(0).x, atol=1e-12)
-    earlier = fill_format_defaults({"data": {"name": "samples", "source": "own.py:stored"}}, 9)
-    assert not plan(earlier["data"]).pool.image_shape
 
 
 @pytest.mark.parametrize("name", ["Noisy", "Tensors"])

@@ -11,6 +11,7 @@ from dmtl.experiment.config import parse_config as load_config
 from tests.data.test_dialects import own_pools
 from tests.data.test_meanings import load, predict
 from tests.support.commands import dmtl as run_command
+from tests.support.reading import read_tables_with
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 pyreadstat = pytest.importorskip("pyreadstat", reason="SPSS is read by the optional package pyreadstat")
@@ -179,9 +180,9 @@ def test_a_fully_labelled_target_has_classes_unless_numbers_are_asked_for(tmp_pa
     assert load(path, target_kind="numbers").classes == 0
 
 
-def test_a_run_of_format_8_keeps_labelled_codes_as_numbers(tmp_path):
+def test_labelled_codes_are_numbers_on_request(tmp_path):
     path = write(draw_opinions(), tmp_path / "t.dta", {"opinion": OPINIONS})
-    settings = {"data": {"name": "file", "path": str(path), **SETTINGS}, "format": 8}
+    settings = {"data": {"name": "file", "path": str(path), **SETTINGS, "labelled": "numbers"}}
     assert dmtl.plan(load_config(settings)).pool.features == ("x", "opinion")
 
 
@@ -241,9 +242,8 @@ def test_sites_that_number_their_labels_differently_are_refused(tmp_path):
     table = draw_table(0)
     write_sites(table, tmp_path, ".dta", {"arm": {1: "a", 2: "b", 10: "c"}})
     write_sites(table[table.site == 3], tmp_path, ".dta", {"arm": {1: "b", 2: "a", 10: "c"}})
-    with pytest.raises(ConfigError, match=r"label 'b' of 'arm' has the code 2 in .*1\.dta.* and 1 in .*by_codes=false"):
+    with pytest.raises(ConfigError, match=r"label 'b' of 'arm' has the code 2 in .*1\.dta.* and 1 in .*the same codes"):
         load(tmp_path)
-    assert load(tmp_path, by_codes=False).schema.categories == {"arm": ("a", "b", "c")}
 
 
 def test_a_rare_label_stays_at_its_site(tmp_path):
@@ -257,10 +257,11 @@ def test_a_rare_label_stays_at_its_site(tmp_path):
     assert "column 'arm': names 'placebo', 'N/A', 'high'" in " ".join(report.split())
 
 
-def test_a_model_of_format_7_keeps_its_reading(tmp_path):
+def test_a_stored_model_whose_labels_replaced_the_codes_keeps_its_reading(tmp_path):
     labels = {"site": LABELS["site"], "arm": {1: "placebo", 2: "low", 10: "high"}}
     path = write(draw_table(0), tmp_path / "t.dta", labels)
-    fit(path, "y", "site", assignments=["data.by_codes=false"], out=tmp_path / "model")
+    with read_tables_with(by_codes=False):
+        fit(path, "y", "site", out=tmp_path / "model")
     texts = pandas.read_stata(path)
     np.testing.assert_allclose(predict(tmp_path / "model", path), fit(texts, "y", "site").predict(texts), atol=1e-6)
 

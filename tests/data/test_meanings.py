@@ -12,6 +12,7 @@ from dmtl.cli.predict import print_predictions
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.file import File
+from tests.support.reading import read_tables_with
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 arrow = pytest.importorskip("pyarrow", reason="Parquet is read by the optional package pyarrow")
@@ -84,13 +85,14 @@ def test_an_enum_keeps_its_order_in_a_frame_and_in_files(table, tmp_path):
         assert load(data, formula="y ~ dose").features == ("dose=mid", "dose=high")
 
 
-@pytest.mark.parametrize("revised", [True, False])
-def test_a_bare_na_is_a_gap_unless_the_model_has_learnt_it_as_a_category(revised, table, tmp_path):
+@pytest.mark.parametrize("bare_gaps", [True, False])
+def test_a_bare_na_is_a_gap_unless_the_model_has_learnt_it_as_a_category(bare_gaps, table, tmp_path):
     table["dose"] = table.dose.map({1: "DE", 2: "NA"})
     path = tmp_path / "r.csv"
     path.write_text(table.to_csv(index=False, quoting=csv.QUOTE_NONNUMERIC).replace('""', "NA"))
-    meant = table if revised else table.fillna("NA")
-    dmtl.fit(f"{path},revised={str(revised).lower()}", "y", "site", folds=0, out=tmp_path / "model")
+    meant = table if bare_gaps else table.fillna("NA")
+    with read_tables_with(bare_gaps=bare_gaps):
+        dmtl.fit(path, "y", "site", folds=0, out=tmp_path / "model")
     expected = dmtl.fit(meant, "y", "site", folds=0).predict(meant)
     np.testing.assert_allclose(predict(tmp_path / "model", path), expected, atol=1e-6)
 

@@ -113,7 +113,6 @@ def test_a_column_called_group_with_few_values_is_a_feature_unless_it_is_named(r
     table = rows.assign(group=arms)
     assert plan_of(table).pool.features == ("age", "bmi", "group")
     assert plan_of(table, ",group=group", test=0).pool.features == ("age", "bmi")
-    assert plan_of(table, format=3, test=0).pool.features == ("age", "bmi")
 
 
 def test_a_table_without_features_learns_intercepts(rows):

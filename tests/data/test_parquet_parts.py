@@ -54,15 +54,13 @@ def test_parts_give_the_rows_of_one_file(table, tmp_path, name, rows):
         assert np.array_equal(getattr(parts, field), getattr(whole, field))
 
 
-def test_parts_are_tasks_only_by_a_pattern_or_in_a_run_of_an_earlier_format(table, tmp_path):
+def test_parts_are_tasks_only_by_a_pattern(table, tmp_path):
     sites = [rows for _, rows in table.groupby("site")]
     names = tuple(f"part-{number}" for number in range(4))
     named = write_parts(tmp_path / "named", sites, "part-{}.parquet")
     assert load(named).labels == tuple("abcd")
-    assert File(named, task="site", categories="onehot", revised=False).load(0, 0).labels == names
     folder = write_parts(tmp_path / "bare", [rows.drop(columns="site") for rows in sites], "part-{}.parquet")
     assert "has no column 'task'" in File(folder, categories="onehot").load(0, 0).undivided
-    assert File(folder, categories="onehot", revised=False).load(0, 0).labels == names
     assert File(f"{folder}/{{task}}.parquet", categories="onehot").load(0, 0).labels == names
 
 

@@ -14,8 +14,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.data.partition import IID, Dirichlet, DirichletGroups, Natural, QuantitySkew, Shards
 from dmtl.data.pool import Partition, Pool
-from dmtl.experiment.config import parse_config
 from dmtl.experiment.specs import make_from_spec
+from dmtl.formats.migration import migrate_settings
 
 
 def pool_of(classes: int = 10, each: int = 100, group: int = 1, tasks: int = 1) -> Pool:
@@ -113,7 +113,9 @@ def test_shards_of_a_regression_give_test_rows_to_the_rank_with_the_nearest_targ
 
 def test_shards_of_a_stored_run_keep_their_division() -> None:
     pool = replace(pool_of(), test=np.arange(1000) >= 800)
-    stored = make_from_spec("partition", parse_config({"format": 8, "partition": "shards"}).partition)
+    stored = make_from_spec(
+        "partition", migrate_settings({"format": 8, "twin": True, "partition": {"name": "shards"}})["partition"]
+    )
     shards = np.array_split(np.argsort(pool.y, kind="stable"), 14)
     drawn = make_rng(5, Purpose.PARTITION).permutation(14).reshape(7, 2)
     expected = [sorted([*shards[first], *shards[second]]) for first, second in drawn]

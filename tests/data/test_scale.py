@@ -72,7 +72,6 @@ def test_one_rank_does_not_decide_the_scale_of_a_feature_that_others_have_consta
 def test_ranks_with_other_units_have_no_say_on_a_rare_feature():
     sites = [site(2, 0)] * 14 + [site(2, 0.5)] * 2 + [site(2000, 500)] * 4
     assert compute_common_scale(sites).deviation.tolist() == [2, 0.5]
-    assert compute_common_scale(sites, robust=False).deviation.tolist() == [2, 500]
 
 
 def test_a_rank_that_tells_nothing_of_a_feature_has_no_say_on_it():
@@ -92,7 +91,7 @@ def test_a_skewed_column_whose_sizes_leave_no_gap_is_not_taken_for_another_scale
     assert "--standardise pooled" in warning
 
 
-def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_their_scale(tmp_path):
+def test_a_column_on_another_scale_is_named_with_its_task(tmp_path):
     pytest.importorskip("pandas")
     doses = {"a": 0, "b": 0, "c": 0, "d": 1, "e": 1e-6}
     rows = [f"{task},{dose * (row % 3 == 0)},{row}.5" for task, dose in doses.items() for row in range(6)]
@@ -103,20 +102,18 @@ def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_t
     assert planned.data_warnings() == [
         "the column 'drug' is on another scale in 'e' than in the other tasks. Check its units."
     ]
-    assert plan(parse_config({**settings, "format": 3})).scaling(0)[0].deviation == pytest.approx(1e-6 * 3**-0.5)
 
 
-@pytest.mark.parametrize("robust", [False, True])
-def test_the_scale_does_not_depend_on_how_many_features_are_sorted_at_once(monkeypatch, robust):
+def test_the_scale_does_not_depend_on_how_many_features_are_sorted_at_once(monkeypatch):
     rng = np.random.default_rng(1)
     tables = rng.normal(size=(9, 6, 7))
     tables[:6, :, [1, 5]] = 0.0
     tables[7:] *= 1e6  # Their ordinary columns show the other units, and these lie in other blocks.
     reports = [*map(compute_statistics, tables)]
-    whole = compute_common_scale(reports, robust)
-    assert (whole.deviation[[1, 5]] < 10).all() == robust
+    whole = compute_common_scale(reports)
+    assert (whole.deviation[[1, 5]] < 10).all()
     monkeypatch.setattr("dmtl.data.scale._BLOCK_ENTRIES", 9)
-    np.testing.assert_array_equal(compute_common_scale(reports, robust), whole)
+    np.testing.assert_array_equal(compute_common_scale(reports), whole)
 
 
 def test_disputes_and_warnings_do_not_depend_on_the_blocks_of_features(monkeypatch):
@@ -143,12 +140,10 @@ def plan_rare_column(tmp_path, usual, odd, **settings):
 
 @pytest.mark.parametrize(("standardise", "unit"), [("common", 0.5), ("own", 1.0)])
 @pytest.mark.parametrize(("usual", "odd"), [(0, ""), (0.1, ""), (0.1, float(np.float32(0.1)))])
-def test_filled_gaps_and_rounding_set_no_scale_except_in_stored_runs(tmp_path, usual, odd, standardise, unit):
+def test_filled_gaps_and_rounding_set_no_scale(tmp_path, usual, odd, standardise, unit):
     planned = plan_rare_column(tmp_path, usual, odd, standardise=standardise)
     assert planned.scaling(1)[0].deviation == pytest.approx(unit)
     assert np.abs(planned.dataset(1).x).max() < 1e-6
-    stored = plan_rare_column(tmp_path, usual, odd, standardise=standardise, format=9)
-    assert stored.scaling(1)[0].deviation < 0.01
 
 
 @pytest.mark.parametrize(("mean", "deviation"), [(1.7e9, 20.0), (0.0, 1e-20), (53.0, 1e-4)])
@@ -170,13 +165,12 @@ def test_the_unit_of_a_column_with_gaps_is_that_of_its_known_values(tmp_path):
 
 
 @pytest.mark.parametrize("standardise", ["common", "own"])
-def test_rotated_pixels_share_one_deviation_and_stored_runs_keep_theirs(standardise):
+def test_rotated_pixels_share_one_deviation(standardise):
     def count_deviations(**settings):
         config = parse_config({"data": "digits", "ranks": 4, "standardise": standardise} | settings)
         return len(set(plan(config).scaling(1)[0].deviation))
 
     assert count_deviations(shift="rotation") == 1
-    assert count_deviations(shift="rotation", format=16) > 32
     assert count_deviations(shift="noise") > 32
 
 

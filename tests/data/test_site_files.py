@@ -10,6 +10,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
 from dmtl.data.tables import streams
 from tests.support.commands import dmtl as command
+from tests.support.reading import read_tables_with
 
 pandas = pytest.importorskip("pandas")
 
@@ -193,11 +194,12 @@ def test_a_table_without_a_header_is_predicted_from_its_lists():
 
 
 @pytest.mark.parametrize("loss", ["", "task = 'least-squares'"])
-def test_a_run_of_format_19_keeps_its_reading_and_hands_it_on(loss):
+def test_a_stored_model_that_did_not_inspect_text_keeps_its_reading_and_hands_it_on(loss):
     write_sites(CITIES.assign(e=[*LISTS.e[:2], LISTS.e[0]] * 24), b="cp1252")
     data = "sites,encoding=cp1252,categories=onehot"
-    Path("old.toml").write_text(f"format = 19\ndata = '{data}'\n{loss}")
-    assert command(*RUN, "--config", "old.toml", "--out", "old").code == 0
+    Path("old.toml").write_text(f"data = '{data}'\n{loss}")
+    with read_tables_with(inspects_text=False):
+        assert command(*RUN, "--config", "old.toml", "--out", "old").code == 0
     assert command(*RUN, "--data", data, "--start-from", "old", "--out", "later").code == 0
     for folder in ("old", "later"):
         categories = dmtl.load(folder).facts.schema.categories

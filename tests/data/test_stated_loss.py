@@ -89,10 +89,9 @@ def test_ratings_that_a_file_stores_as_categories_or_texts_are_numbers(kind):
     np.testing.assert_array_equal(pool.y, table.y)
 
 
-def test_a_setting_of_the_file_and_an_earlier_format_keep_their_classes():
+def test_a_setting_of_the_file_keeps_its_classes():
     path = write(draw_table(np.arange(1, 6)), "csv")
-    for data, settings in ((f"{path},target_kind=classes", {}), (path, {"format": 10})):
-        assert read_pool(data, "least-squares", **settings).classes == 5
+    assert read_pool(f"{path},target_kind=classes", "least-squares").classes == 5
 
 
 @pytest.mark.filterwarnings("ignore")

@@ -74,15 +74,6 @@ def test_a_rank_returns_to_a_job_that_reads_only_an_earlier_format(mpirun, ulfm,
     assert {event["format"] for event in events(out, 2) if event["event"] == "start"} == {15}
 
 
-def test_a_rank_returns_to_a_job_whose_digest_lacks_a_later_setting(gate, tmp_path):
-    gate.slow_down(120)
-    out = tmp_path / "out"
-    flags = ("--algorithm", "diffusion", "--screen", "step-clipping", "--set", "format=16", "--out", str(out))
-    kill_and_join(dmtl("launch", "-n", "5", "--", *DATA[3:], *RUN, "--rounds", "1000", *flags), gate, out, victim=0)
-    digests = {event["run"] for rank in (0, 1) for event in events(out, rank) if event["event"] == "start"}
-    assert len(digests) == 1
-
-
 def test_a_new_rank_joins_a_running_job(mpirun, ulfm, gate, tmp_path):
     gate.slow_down(120)
     out = tmp_path / "out"

@@ -3,9 +3,7 @@
 import networkx as nx
 import pytest
 
-from dmtl.formats.table import FORMAT
 from dmtl.network.generators import RandomRegular, _regular
-from tests.support.commands import dmtl
 
 
 @pytest.fixture
@@ -19,7 +17,7 @@ def small_effort(monkeypatch):
 
 @pytest.mark.parametrize(("degree", "size"), [(3, 10), (14, 16), (28, 32), (63, 64)])
 def test_a_graph_that_pairing_finds_is_that_of_networkx(degree, size):
-    assert _regular.draw_regular_edges(degree, size, 2, True) == tuple(nx.random_regular_graph(degree, size, 2).edges)
+    assert _regular.draw_regular_edges(degree, size, 2) == tuple(nx.random_regular_graph(degree, size, 2).edges)
 
 
 @pytest.mark.parametrize(("degree", "size"), [(60, 64), (62, 64), (96, 101)])
@@ -27,17 +25,3 @@ def test_a_nearly_complete_graph_is_regular_and_follows_from_its_seed(small_effo
     first, other, again = (RandomRegular(degree).graph(size, seed) for seed in (0, 1, 0))
     assert dict(first.degree) == dict.fromkeys(range(size), degree)
     assert [*first.edges] == [*again.edges] != [*other.edges]
-
-
-def test_a_stored_run_keeps_the_graph_on_which_a_new_run_gives_up(small_effort, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    run = ("run", "-q", "--ranks", "16", "--topology", "random-regular:d=13", "--rounds", "1", "--out")
-    assert dmtl(*run, "new").code == 0
-    settings = (tmp_path / "new/config.toml").read_text()
-    (tmp_path / "stored.toml").write_text(settings.replace(f"format = {FORMAT}", "format = 11"))
-    assert dmtl("run", "-q", "--config", "stored.toml", "--out", "stored").code == 0
-    monkeypatch.setattr(_regular, "_MAX_ATTEMPTS", 10**6)
-    _regular.draw_regular_edges.cache_clear()
-    assert dmtl(*run, "paired").code == 0
-    new, stored, paired = ((tmp_path / name / "graph.json").read_text() for name in ("new", "stored", "paired"))
-    assert stored == paired != new

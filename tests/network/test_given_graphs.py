@@ -1,6 +1,5 @@
 """The digests and the weights of a graph that is given as an object of networkx."""
 
-import zlib
 from types import SimpleNamespace
 
 import networkx as nx
@@ -31,13 +30,6 @@ def test_processes_send_the_same_links_for_equal_graphs():
     for start in range(3):
         generator = GivenGraph(nx.Graph(LINKS[start:] + LINKS[:start]))
         assert broadcast_links(generator, 3, dmtl.Config(), collective).pairs.tolist() == [[0, 1], [0, 2], [1, 2]]
-
-
-def test_an_earlier_format_keeps_its_digests():
-    graph = nx.Graph(LINKS[1:] + LINKS[:1])
-    earlier = plan(graph, format=17)
-    assert earlier.config.topology["crc"] == f"{zlib.crc32(repr(sorted(map(repr, graph.edges.data()))).encode()):08x}"
-    assert earlier.data_identity != plan(graph).data_identity == plan(nx.Graph(LINKS), format=17).data_identity
 
 
 def test_the_order_of_named_nodes_still_tells_graphs_apart():

@@ -98,10 +98,6 @@ def test_a_matrix_links_rows_to_columns_if_asked(tmp_path):
     assert links(tmp_path, "g.csv", "0,1,0\n0,0,1\n1,0,0\n", directed=True) == {"0-1": 1, "1-2": 1, "2-0": 1}
 
 
-def test_stored_runs_keep_the_graph_that_they_had(tmp_path):
-    assert links(tmp_path, "g.csv", "left,right\na,b\n", guessed=True) == {"left-right": 1, "a-b": 1}
-
-
 @pytest.mark.parametrize(
     ("name", "text"),
     [

@@ -102,8 +102,3 @@ def test_tasks_are_seated_by_whichever_attribute_has_their_names(tmp_path):
     seating = Seating(file, lambda ranks: file.graph(ranks, 0), 0, has_own_tasks=True)
     for tasks in ("a b c", "A B C", "aa bb cc"):
         assert seating.assign_tasks(tasks.split(), 3, ()).order == [1, 2, 0]
-
-
-def test_runs_of_format_7_keep_their_graph(tmp_path):
-    assert links(tmp_path, "g.edges", "hub ward#1\nhub ward#2\n", strict=False) == {"hub-ward": 1}
-    assert [*links(tmp_path, "g.mtx", MARKET + "3 3 3\n1 2 1\n2 3 1\n3 1 1\n", strict=False)] == ["1-2", "1-3", "2-3"]

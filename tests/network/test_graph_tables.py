@@ -39,12 +39,6 @@ def test_another_third_column_is_no_weight_and_is_named(name, read, tmp_path):
     )
 
 
-def test_a_run_of_format_8_keeps_its_weights(read, tmp_path):
-    read("source,target,distance_km\na,b,12\nb,c,300\n")
-    planned = plan(parse_config({"topology": f"file:{tmp_path / 'links.csv'}", "format": 8}))
-    assert planned.topology.view(1).couplings.tolist() == [12, 300]
-
-
 @pytest.mark.parametrize(
     "text",
     [

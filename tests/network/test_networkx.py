@@ -76,15 +76,6 @@ def test_a_generator_that_never_ends_for_a_small_n_gets_the_number_of_ranks():
     assert generate(text, 250).adj == generate(f"{text},n=250").adj
 
 
-@pytest.mark.parametrize(
-    ("word", "is_misread"), [("no", True), ("never", True), ("(True,False)", True), ("False", False)]
-)
-def test_further_seeds_of_a_stored_study_keep_a_misread_graph_and_say_so(word, is_misread):
-    plan = dmtl.plan(dmtl.load({"topology": f"networkx:grid_2d_graph,m=3,n=4,periodic={word}", "format": 13}))
-    assert plan.topology.given.adj == make_grid(periodic=is_misread).adj
-    assert any("false keyword" in text for text in plan.warnings) is is_misread
-
-
 def test_a_list_stays_in_its_value_of_a_study():
     values = [
         "networkx:circulant_graph,offsets=[1,2],n=8",

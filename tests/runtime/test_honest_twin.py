@@ -4,6 +4,7 @@ import pytest
 
 from dmtl import Config, load
 from dmtl.core.errors import ConfigError
+from dmtl.formats.table import FORMAT
 from dmtl.results._defence import read_defence
 from tests.mpi.jobs import events
 from tests.support.commands import dmtl
@@ -57,7 +58,10 @@ def test_so_it_is_on_real_ranks(processes, kind, shared_job, tmp_path):
 def test_a_run_of_format_18_resumes_with_its_silent_twin_and_says_so(tmp_path):
     options = list_options(*RUNS["false scales"], "--byzantine 0,")[:-1]
     dmtl(*options, "--set", "twin=silent", "--out", str(tmp_path / "silent"))
-    dmtl(*options, "--set", "format=18", "--rounds", "8", "--out", str(tmp_path / "stored"))
+    dmtl(*options, "--set", "twin=silent", "--rounds", "8", "--out", str(tmp_path / "stored"))
+    settings = (path := tmp_path / "stored/config.toml").read_text()
+    assert 'twin = "silent"' in settings
+    path.write_text(settings.replace('twin = "silent"', "twin = true").replace(f"format = {FORMAT}", "format = 18"))
     printed = dmtl("run", "--resume", str(tmp_path / "stored"), "--rounds", "12").stderr
     assert "dmtl: with the attackers silent: " in printed
     for path in (tmp_path / "stored").glob("*.jsonl"):  # That format did not store the kind of twin.

@@ -56,8 +56,9 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     bare_gaps: bool = False
     """Whether a file of the run distinguished the missing value NA from the text "NA" by quotation marks."""
     by_codes: bool = False
+    """The read option of that name."""
     sheet: str = ""
-    """``by_codes`` and ``sheet`` are the settings of ``data.File``."""
+    """The setting ``sheet`` of ``data.File``."""
     codebooks: dict[str, Codebook] = {}
     """The value labels and the missing-value codes of each column that has any."""
     inspects_text: bool = False
