@@ -31,6 +31,7 @@ from benchmarks.harness import ONE_THREAD, parser, say, table
 from benchmarks.robustness.scenarios import LOSSES, Scenario, draw_scenario
 from dmtl.experiment.options import parse_options
 from dmtl.experiment.settings import merge_options
+from dmtl.study._results import check_open
 from dmtl.study.runs import Done, compute_and_store_runs, read_stored_runs, run_once
 
 SEEDS_PER_RUN = 1000
@@ -133,6 +134,7 @@ def collect(
 ) -> dict[Scenario, list[Done]]:
     """Return the results of these draws of each scenario. Those that the folder has are not computed again."""
     keys = {scenario: [shlex.join(scenario.list_options(draw)) for draw in draws] for scenario in scenarios}
+    check_open(folder)
     results = read_stored_runs(folder)
     pending = {
         key: {"scenario": scenario, "draw": draw, "measures_gain": measures_gain}

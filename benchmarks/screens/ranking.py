@@ -25,7 +25,6 @@ from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.settings import resolve_entries
-from dmtl.formats.table import FORMAT
 from dmtl.study._planning import plan_study
 from dmtl.study._references import make_baseline_config
 from dmtl.study._suite import STANDARD_ATTACKS, expand_suite
@@ -69,7 +68,7 @@ def plan_runs(setting: str, screen: str) -> dict[str, dict[str, Any]]:
     if screen == "alone":
         return {"none": make_baseline_config(plan_runs(setting, "median")["none"])}
     study = expand_suite(read_study(FILES[setting], OPTIONS.get(setting, {}), {"screen": [screen]}, 1))
-    grid = plan_study(study, FORMAT, resolve_entries, is_part=True).grid
+    grid = plan_study(study, resolve_entries, is_part=True).grid
     return {labels["attack"]: dict(grid.settings[key]) for key, labels in grid.runs.items() if key in grid.settings}
 
 

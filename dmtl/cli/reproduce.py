@@ -17,8 +17,9 @@ from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.cli._console import format_count, print_notice, print_table
 from dmtl.cli.study import count_workers, measure_memory_share
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.results.folder import get_installed_version, to_json_value, translate_write_errors
+from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.results.report.formatting import format_number, wrap_to_terminal
+from dmtl.study._results import check_open, choose_open_folder
 from dmtl.study.published import STUDIES, Figure, Published, find_study
 from dmtl.study.runs import Done, compute_and_store_runs, is_machine_fault, read_stored_runs, show_progress
 from dmtl.study.statistics import compute_mean_interval
@@ -45,7 +46,8 @@ def list_studies() -> None:
 def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, as_markdown: bool) -> None:
     """Compute the runs that the folder does not have yet, and print the authors' numbers beside ours."""
     study = find_study(name)
-    folder = Path(out or f"runs/{name}")
+    folder = Path(out) if out else choose_open_folder(Path("runs", name))
+    check_open(folder)
     figures = [figure for figure in study.figures if not quick or study.quick(figure)]
     seed_count = seeds or (1 if quick else 5)
     if study.data and not data:
@@ -62,7 +64,7 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     for figure in figures:
         for seed in range(seed_count):
             settings = json.dumps(figure.settings, sort_keys=True)
-            identity = json.dumps([name, settings, seed, quick, digest, get_installed_version("dmtl")])
+            identity = json.dumps([name, settings, seed, quick, digest])
             key = keys[settings, seed] = hashlib.sha256(identity.encode()).hexdigest()
             runs[key] = {"settings": figure.settings, "seed": seed, "quick": quick}
     results = {key: run for key, run in read_stored_runs(folder).items() if not run.has_failed}

@@ -177,8 +177,6 @@ class Table(NamedTuple):
     seeds: int
     partial: bool = False
     """Whether some runs are missing, so that competing cells use only the runs that all of them have."""
-    has_former_stars: bool = False
-    """Whether the best cells were tested over ranks, as before format 5."""
     variants: Sequence[str] = ()
     """The methods that ran as their screened variant."""
     notes: Sequence[Note] = ()
@@ -596,8 +594,7 @@ def check_metric(results: Sequence[Result], metric: str, must_be_common: bool) -
     run = next((result for result in results if result.ranks and metric not in collect_metric_names([result])), None)
     if run and (must_be_common or metric not in names):
         label = ", ".join(f"{name}={value}" for name, value in run.settings.items())
-        is_unstored = metric == AUC and not run.graph
-        remedy = " An earlier release stored no AUC, so repeat the study with another --out." * is_unstored
+        remedy = ""
         if metric.startswith("worst_"):
             remedy += f" For the worst honest rank, give --metric {metric.removeprefix('worst_')} --worst rank."
         remedy += " With --columns data, each data set has its own metric." * (

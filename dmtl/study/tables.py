@@ -129,11 +129,7 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
         rivals_text = f" with the same {group_settings}" if group_settings else ""
         if set(METHOD_SETTINGS).isdisjoint(layout.rows) and any(map(is_alone, table.rows)):
             rivals_text = f", not counting {ALONE}"
-        test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test"
-        caveat = " That test of an earlier release takes ranks as independent, and gives too many stars."
-        entries.append(
-            ("*", f"best in its column{rivals_text} ({test}, Holm; p < 0.05).{caveat * table.has_former_stars}")
-        )
+        entries.append(("*", f"best in its column{rivals_text} (paired t-test, Holm; p < 0.05)."))
     online_errors = [
         f"{' '.join(filter(None, (*row, column)))} {format_number(cell.online[0])}"
         + ("" if isnan(cell.online[1]) else f" ({ALONE} {format_number(cell.online[1])})")
@@ -567,7 +563,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
 
 def _format_csv(table: Table) -> str:
     """Return the table as CSV with a line for each cell. If there are notes, every line repeats them."""
-    # Programs read the CSV of earlier releases, so the test set that these releases used gets no note.
+    # The default test set gets no note, since a note is repeated in every line.
     sentences = [
         sentence
         for sentence in list_table_notes(table._replace(notes_file=""))

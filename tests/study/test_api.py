@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import json
 import pickle
 from dataclasses import dataclass
 from io import StringIO
@@ -118,16 +117,3 @@ def test_runs_with_an_object_of_ones_own_are_computed_again(tmp_path, monkeypatc
 def test_a_wrong_call_is_refused(over, options, words):
     with pytest.raises(dmtl.ConfigError, match=words):
         dmtl.run_study(over, **SMALL, **options)
-
-
-def test_a_study_of_an_earlier_format_keeps_the_objects_that_it_is_given(tmp_path):
-    def average_rows(rows):
-        return rows.mean(axis=0)
-
-    frame = pd.DataFrame(np.random.default_rng(0).normal(size=(80, 2)), columns=["a", "y"]).assign(site=[*"abcd"] * 20)
-    job = {"data": frame, "target": "y", "task": "site", "topology": nx.complete_graph(4), "algorithm": "diffusion"}
-    job |= {"rounds": 4, "seeds": 1, "out": tmp_path / "study"}
-    first = dmtl.run_study({"screen": ["median", average_rows]}, **job).summary()
-    grid = tmp_path / "study/study.json"
-    grid.write_text(json.dumps(json.loads(grid.read_text()) | {"format": 16}))
-    pd.testing.assert_frame_equal(dmtl.run_study({"screen": ["median", average_rows]}, **job).summary(), first)

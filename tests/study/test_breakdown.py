@@ -265,20 +265,16 @@ def test_the_breakdown_runs_a_study_s_code_only_with_consent(tmp_path):
         assert text in CliRunner().invoke(cli, ["report", str(tmp_path / folder), "--plot", "breakdown", *flags]).stdout
 
 
-def test_perfect_links_lack_no_messages_even_in_a_study_of_0_21_0(tmp_path):
+def test_perfect_links_lack_no_messages_and_an_unstored_capacity_is_planned(tmp_path):
     def report(*options):
         return " ".join(CliRunner().invoke(cli, ["report", str(tmp_path), *options]).stdout.split())
 
     over = {"byzantine": [0, 2], "screen": ["median", "trimmed-mean"]}
     dmtl.run_study(over, seeds=1, attack="alie", out=tmp_path, **SMALL)
     records = [*map(json.loads, (tmp_path / "runs.jsonl").read_text().splitlines())]
-    assert not any(record["taken"][SCREENING] for record in records)  # Release 0.21.0 reads all entries as counts.
+    assert not any(record["taken"][SCREENING] for record in records)
     for record in records:
         record["taken"] = {owner: part for owner, part in record["taken"].items() if not owner.startswith("capacity")}
-        record["taken"][SCREENING] = {"5/5/4": "1" if "screen median" in record["taken"] else "0"}
-    attacked_runs = [record for record in records if any(row["byzantine"] for row in record["rows"])]
-    for record in (record for record in records if record not in attacked_runs):
-        record["taken"][SCREENING] = {}
     (tmp_path / "runs.jsonl").write_text("".join(f"{json.dumps(record)}\n" for record in records))
     assert "messages were missing" not in report()
     assert "trimmed-mean 2 " in report("--plot", "breakdown")

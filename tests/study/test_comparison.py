@@ -10,7 +10,6 @@ from io import StringIO
 from itertools import product
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 from dmtl.cli.main import cli
@@ -223,22 +222,6 @@ def test_cells_say_that_they_have_not_converged(command, options, marks):
     assert [cell["unconverged"] for cell in json.loads(command("report study --json"))["cells"]] == [*marks, 0]
     assert command("report study").count("(u)") == 2  # the cell and its explanation
     assert command("report study --format latex").count(r"\ddag{}") == 2
-
-
-def test_a_study_of_an_earlier_format_keeps_its_solvers_and_its_ranks(command, capsys):
-    Path("study").mkdir()
-    Path("study/study.json").write_text(json.dumps({"format": 8}))
-    command(f"{STUDY} --rounds 5 --algorithm laplacian --attack gaussian --over byzantine=0,2")
-    unattacked, attacked = (
-        run for run in read_stored_runs(Path("study")).values() if "algorithm laplacian" in run.taken
-    )
-    assert [run.taken["algorithm laplacian"]["solver"] for run in (unattacked, attacked)] == ["fast", "gradient"]
-    assert not cli.main(["report", "study", "--json"], standalone_mode=False)
-    printed = capsys.readouterr()
-    assert json.loads(printed.out)["cells"][0]["mean"] == pytest.approx(
-        np.mean([row["test_rmse"] for row in unattacked.rows])
-    )
-    assert "Repeat it with another --out" in printed.err
 
 
 def test_a_table_names_the_common_test_set(command):

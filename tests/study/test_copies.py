@@ -1,6 +1,5 @@
 """A copy of a built-in rule gives the original's result, or the table says why not, and its advice makes them equal."""
 
-import json
 import re
 from functools import partial
 from itertools import product
@@ -9,23 +8,21 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms import Diffusion
 from dmtl.cli.leaderboard import run_board
-from dmtl.experiment._defence.payload import bypasses_aggregate, needs_trial_step
+from dmtl.experiment._defence.payload import bypasses_aggregate
 from dmtl.experiment.config import hash_config, to_toml
 from dmtl.study import leaderboard
 from dmtl.study._comparison import SCREENING
 from dmtl.study.runs import run_on_mpi, run_once
 from tests.core.test_vacancies import compare
 from tests.study import own_rules
-from tests.support.commands import dmtl as run_command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
 OWN = f"{own_rules.__file__}:"
 OPTIONS = {"data": "synthetic:rows=20,features=4", "ranks": 8, "topology": "complete", "rounds": 6, "byzantine": 1}
 BUDGET, ROWS, TRUST = "in the budget", "in the rows that", "strength=auto read"
-STEPS, UNRECORDED = "To make them equal, state one", "did not record"
+STEPS = "To make them equal, state one"
 COPIES = [
     ("median", "median"),
     ("median", "TrustingMedian"),
@@ -69,7 +66,7 @@ def test_a_copy_is_equal_or_the_table_names_the_setting_that_makes_it_so(screens
     assert is_equal or "--set equal_screens=true" in notes
     is_equal, notes = study("screen", screens, **FAULTS[fault], equal_screens=True)
     assert is_equal
-    assert not any(text in notes for text in (BUDGET, ROWS, TRUST, UNRECORDED))
+    assert not any(text in notes for text in (BUDGET, ROWS, TRUST))
 
 
 @pytest.mark.parametrize(
@@ -88,7 +85,7 @@ def test_a_copy_is_equal_or_the_table_names_the_setting_that_makes_it_so(screens
 )
 def test_a_table_names_only_the_differences_that_it_has(screens, options, expected):
     _, notes = study("screen", screens, **options)
-    assert [text for text in (BUDGET, ROWS, TRUST, UNRECORDED) if text in notes] == expected
+    assert [text for text in (BUDGET, ROWS, TRUST) if text in notes] == expected
 
 
 def test_the_budget_that_the_note_advises_makes_open_budgets_equal(tmp_path):
@@ -122,28 +119,6 @@ def test_the_step_that_the_note_advises_makes_the_average_equal_to_its_copy():
     assert study("screen", screens, **options | {"algorithm": re.search(r"as in --algorithm (\S+)\.", notes)[1]})[0]
 
 
-def test_a_method_whose_trial_needs_no_step_counts_as_uncorrected():
-    class Subclass(Diffusion):
-        def send(self, state, view):
-            return super().send(state, view)
-
-    topology = dmtl.plan(dmtl.Config(), ranks=4).topology
-    assert needs_trial_step(own_rules.Gossip(), topology)
-    assert not needs_trial_step(Subclass(), topology)
-
-
-def test_a_study_of_0_20_0_says_that_rho_may_now_rise(tmp_path):
-    options = {"standardise": "none", "out": tmp_path}
-    assert (
-        "rho at its default"
-        not in study("algorithm", ["pdmm", "pdmm:rho=2"], **options, byzantine=None, attack=None)[1]
-    )
-    path = tmp_path / "runs.jsonl"
-    path.write_text(path.read_text().replace(f'"{SCREENING}"', '"training "'))
-    notes = study("algorithm", ["pdmm", "pdmm:rho=2"], **options, byzantine=None, attack=None)[1]
-    assert "For algorithm=pdmm, an earlier release kept rho at its default" in notes
-
-
 def test_the_trial_of_a_method_has_its_default_step():
     is_equal, notes = study("algorithm", ["diffusion", f"{OWN}Gossip"], screen="median", personalise=True)
     assert is_equal
@@ -151,25 +126,6 @@ def test_the_trial_of_a_method_has_its_default_step():
     topology = dmtl.plan(dmtl.Config(), ranks=4).topology
     assert bypasses_aggregate(own_rules.Gossip(is_careless=True), topology)
     assert not bypasses_aggregate(own_rules.Gossip(), topology)
-
-
-@pytest.mark.parametrize(
-    ("setting", "values", "options", "expected"),
-    [
-        ("screen", ["median", f"{OWN}median"], {}, UNRECORDED),
-        ("algorithm", ["diffusion", f"{OWN}Gossip"], {"personalise": True}, "Gossip, an earlier release may not have"),
-    ],
-)
-def test_runs_without_a_record_keep_their_figures_and_get_a_note(tmp_path, setting, values, options, expected):
-    _, notes = study(setting, values, **options, out=tmp_path)
-    assert expected not in notes
-    records = [*map(json.loads, (tmp_path / "runs.jsonl").read_text().splitlines())]
-    for record in records:
-        del record["taken"][SCREENING]
-    text = "".join(f"{json.dumps(record)}\n" for record in records)
-    (tmp_path / "runs.jsonl").write_text(text)
-    assert expected in study(setting, values, **options, out=tmp_path)[1]
-    assert (tmp_path / "runs.jsonl").read_text() == text
 
 
 @pytest.mark.parametrize(
@@ -239,17 +195,3 @@ def test_mpi_ranks_fill_and_record_the_rows_of_one_process(equal_screens):
     losses = [[row["loss"] for row in run.rows] for run in (on_ranks, simulated, copy)]
     assert losses[0] == losses[1]
     assert np.allclose(losses[0], losses[2]) == bool(equal_screens)
-
-
-@pytest.mark.parametrize(
-    ("release", "method", "is_told"),
-    [("0.20.0", "", True), ("0.20.0", ":step_size=0.1", False), (dmtl.__version__, "", False)],
-)
-def test_a_resumed_run_of_an_earlier_release_says_that_its_last_step_is_corrected(tmp_path, release, method, is_told):
-    options = "--algorithm", f"{OWN}Gossip{method}", "--personalise", "--checkpoint-every", "2"
-    assert run_command("run", "-q", *options, "--ranks", "4", "--rounds", "2", "--out", str(tmp_path)).code == 0
-    for path in tmp_path.glob("*.jsonl"):
-        path.write_text(path.read_text().replace(f'"dmtl": "{dmtl.__version__}"', f'"dmtl": "{release}"'))
-    resumed = run_command("run", "--resume", str(tmp_path), "--rounds", "4", "--trust-code")
-    assert resumed.code == 0, resumed.stderr
-    assert ("corrected estimator" in resumed.stderr) == is_told

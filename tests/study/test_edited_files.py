@@ -1,7 +1,6 @@
 """A stored run belongs to the code and the data that its key names."""
 
 import importlib
-import json
 import os
 import sys
 import warnings
@@ -11,8 +10,7 @@ import pytest
 
 import dmtl
 from dmtl._own_code import follow_imports
-from dmtl.cli.leaderboard import run_board
-from dmtl.study._files import IMPORTS_SUFFIX, hash_files, keep_first_files
+from dmtl.study._files import hash_files, keep_first_files
 from dmtl.study.runs import read_stored_runs
 from tests.support import commands
 from tests.support.studies import CALLS_PER_RUN, STUDY, Project
@@ -128,7 +126,7 @@ def test_a_study_stops_if_it_loads_a_module_that_was_edited_midway(project):
     )
     with pytest.raises(dmtl.ConfigError, match=r"rules\.py has been edited while the study ran"):
         run_study("kept")
-    assert not any(IMPORTS_SUFFIX.search(key) for key in read_stored_runs(project.folder / "kept"))
+    assert not any("+" in key for key in read_stored_runs(project.folder / "kept"))
 
 
 def test_a_module_that_the_user_has_imported_keeps_its_state(project):
@@ -219,25 +217,6 @@ def test_a_counter_in_a_class_is_no_edit(project, owner):
     assert (project.folder / "kept/runs.jsonl").read_text() == lines
 
 
-def test_a_board_keeps_the_runs_of_an_earlier_release_until_the_next_edit(project, capsys):
-    options = {"data": "synthetic:rows=9", "ranks": 3, "topology": "complete", "rounds": 2, "screen": "mine.py:screen"}
-    runs, later_runs = ([(("mine", "", ""), options | {"seed": seed})] for seed in (0, 1))
-    later_errors = run_board(later_runs, project.folder / "board", 1)
-    errors = run_board(runs, project.folder / "board", 1)
-    runs_file = project.folder / "board/runs.jsonl"
-    runs_file.write_text(IMPORTS_SUFFIX.sub("", runs_file.read_text()))
-    (project.folder / "board/former_keys.json").unlink()
-    capsys.readouterr()
-    assert run_board(runs, project.folder / "board", 1) == errors
-    printed = capsys.readouterr().err
-    assert "1 of them done" in printed
-    assert "did not check" in " ".join(printed.split())
-    project.edit(RULES, 1)
-    restart_interpreter()
-    assert run_board(runs, project.folder / "board", 1) != errors
-    assert run_board(later_runs, project.folder / "board", 1) != later_errors
-
-
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
     start()
     (project.folder / "src/project/plots.py").write_text("")
@@ -263,24 +242,6 @@ def test_imports_are_followed_through_packages_but_not_into_libraries(project):
     names = {os.path.relpath(file, "src") for file in follow_imports([os.path.abspath("mine.py")])}
     assert names == {"../mine.py", "project/__init__.py", *files} - {"project/unused.py"}
     assert "project" not in sys.modules
-
-
-def test_runs_whose_imports_an_earlier_release_did_not_check_stay_until_the_next_edit(project):
-    start()
-    grid_file, runs_file = project.folder / "kept/study.json", project.folder / "kept/runs.jsonl"
-    grid = json.loads(IMPORTS_SUFFIX.sub("", grid_file.read_text()))
-    del grid["first_checked"]
-    grid_file.write_text(json.dumps(grid))
-    runs_file.write_text(lines := IMPORTS_SUFFIX.sub("", runs_file.read_text()))
-    for _ in range(2):
-        assert " ".join(start().stderr.split()).count("did not check the files") == 1
-        assert runs_file.read_text() == lines
-        assert json.loads(grid_file.read_text())["runs"] == grid["runs"]
-    project.edit(RULES, 1)
-    restart_interpreter()
-    printed = " ".join(start().stderr.split())
-    assert "4 of them done" in printed
-    assert "did not check" not in printed
 
 
 @pytest.mark.parametrize(

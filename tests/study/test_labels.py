@@ -160,25 +160,19 @@ def test_a_control_without_attackers_runs_and_says_so():
     assert not any(config.byzantine for _, config in read_cells())
 
 
-@pytest.mark.parametrize(("number", "dropped", "test_share"), [(16, "v", 0.3), (17, "u+v", 0.5), (None, "u+v", 0.5)])
-def test_a_stored_study_keeps_what_its_format_meant_by_two_lists(number, dropped, test_share):
+def test_the_lists_of_a_file_and_of_flags_are_joined():
     rows = [{"clinic": "abc"[row % 3], "dose": row / 7, "x": row % 5, "u": row % 4, "v": row % 7} for row in range(36)]
     pd.DataFrame(rows).to_csv("t.csv", index=False)
     columns = {"dataset": "t.csv", "target": "dose", "task": "clinic", "over": {"rounds": [2]}}
     flags = "a.toml --drop v --set dtype=float32 --seeds 1 --jobs 1"
     lists = {"drop": "u", "set": "test=0.5"}
-    if number:
-        Path("a.toml").write_text(tomli_w.dumps(columns | (lists if number > 16 else {})))
-        dmtl("study", *flags.split())
-        grid_file = Path("runs/a/study.json")
-        grid_file.write_text(json.dumps(json.loads(grid_file.read_text()) | {"format": number}))
     Path("a.toml").write_text(tomli_w.dumps(columns | lists))
     said = dmtl("study", *flags.split()).stderr
     assert [folder.name for folder in Path("runs").iterdir()] == ["a"]
     Path("runs/a").rename("study")
     ((_, config),) = read_cells()
-    assert (config.data["drop"], config.test) == (dropped, test_share)
-    assert (said.count("are joined"), "another study" in said) == (0 if number == 16 else 2, False)
+    assert (config.data["drop"], config.test) == ("u+v", 0.5)
+    assert (said.count("are joined"), "another study" in said) == (2, False)
 
 
 def test_a_step_size_in_a_file_does_not_replace_the_method_of_an_estimator():

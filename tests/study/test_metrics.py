@@ -80,7 +80,7 @@ def test_a_table_of_rare_classes_leaves_out_no_run_for_lack_of_an_auc():
     table = statistics.summarise_results(results, {"task": [*metrics]}, statistics.Layout(("task",)))
     assert [cell.mean for cell in table.cells.values()] == [0.1, 0.2]
     assert "error rates say little" in table.notes[0].text
-    with pytest.raises(ConfigError, match="repeat the study"):
+    with pytest.raises(ConfigError, match="auc"):
         statistics.summarise_results(results[1:], {"task": ["without"]}, statistics.Layout(("task",), metric="auc"))
 
 

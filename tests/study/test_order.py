@@ -6,7 +6,6 @@ from itertools import permutations
 
 import pytest
 
-from dmtl.formats.table import FORMAT
 from dmtl.study import _shared_solver
 from dmtl.study._api import _build_study, _read_options
 from dmtl.study._planning import plan_study
@@ -19,7 +18,7 @@ SCREENS = {"screen": ["average", "auto"]}
 def list_run_keys(over):
     """Return the digests of all settings of each cell's run and baseline. Equal digests mean equal results."""
     study = _build_study(over, 1, {name: value for name, value in FIXED.items() if name not in over})
-    grid = plan_study(study, FORMAT, _read_options).grid
+    grid = plan_study(study, _read_options).grid
     keys = {frozenset(labels.items()): name.partition("#")[0] for name, labels in grid.runs.items()}
     return {cell: (key, grid.references.get(key)) for cell, key in keys.items()}
 

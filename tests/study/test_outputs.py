@@ -72,7 +72,7 @@ def test_a_page_replaces_no_figure_and_no_output_outlives_its_study():
     study("--over byzantine=0,1 --out s")
     assert read_files("s").keys() == {*before, "study.html"}
     assert "held another study" in study("--over test=0.3,0.5 --out s").stderr
-    outputs = read_files("s").keys() - {"former_keys.json"}  # That file belongs to the runs, which stay.
+    outputs = read_files("s").keys()
     assert outputs == {name for name in before if not name.startswith("convergence")}
     assert read_files("s")["figure.png"] != before["figure.png"]
 

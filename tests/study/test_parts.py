@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 from subprocess import CompletedProcess
@@ -42,15 +41,6 @@ def test_a_job_that_fails_for_the_machine_is_not_stored(tmp_path, monkeypatch, c
     with pytest.raises(TransportError, match=f"{fault} .*No components were able to be opened. .*again"):
         start("--over", METHODS, "--mpi", "--out", str(tmp_path))
     assert not runs.read_stored_runs(tmp_path)
-
-
-def test_a_failed_launch_that_an_earlier_release_stored_is_computed(tmp_path):
-    options = ("--over", "algorithm=pdmm", "--seeds", "1", "--out", str(tmp_path))
-    start(*options)
-    key, _ = runs.read_stored_runs(tmp_path)
-    (tmp_path / runs.RUNS_FILE).write_text(json.dumps({"key": key, "rows": [], "why": "-" * 74}) + "\n")
-    start(*options)
-    assert len(runs.read_stored_runs(tmp_path)[key].rows) == 4
 
 
 def die(key: str, raw: dict) -> None:

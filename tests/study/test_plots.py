@@ -18,7 +18,7 @@ from dmtl.results.report.reader import read_run
 from dmtl.study._cells import split_method_and_screen
 from dmtl.study._plots import drawing
 from dmtl.study._plots.sources import arrange_runs
-from tests.releases.store import STORED, STUDY
+from tests.releases.store import STORED
 from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
@@ -164,23 +164,15 @@ def test_the_folders_of_earlier_releases_give_figures(release):
     unpack(STORED / f"{release}.tar.xz", ".")
     assert plot("finished --plot gap")["mean"].iloc[[0, -1]].is_monotonic_decreasing
     assert len(plot("loop --plot trust")) == 2
-    assert "once more" in call("report study --plot convergence", 2)
-    stored = Path("study/runs.jsonl").read_text()
-    call(f"{STUDY} --seeds 2")
-    ends = plot("study --plot convergence").groupby("line")["mean"].last()
-    assert [*ends] == pytest.approx([*pd.read_csv("study/results.csv").groupby("algorithm")["test_rmse"].mean()])
-    assert Path("study/runs.jsonl").read_text() == stored
+    assert "lacks its settings" in call("report study --plot convergence", 2)
 
 
-def test_auto_is_marked_beyond_its_guarantee_also_in_a_study_that_did_not_record_that():
+def test_auto_is_marked_beyond_its_guarantee_also_without_stored_curves():
     command = (
         f"study {DATA} --topology complete --algorithm auto --attack forge --over byzantine=1,2 --seeds 1 --jobs 1"
     )
-    for _ in range(2):
-        call(f"{command} --out study")
-        assert [*pd.read_csv("study/results.csv").groupby("byzantine")["beyond_guarantee"].all()] == [False, True]
-        runs = [json.loads(line) | {"weakness": None} for line in Path("study/runs.jsonl").read_text().splitlines()]
-        Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs))
+    call(f"{command} --out study")
+    assert [*pd.read_csv("study/results.csv").groupby("byzantine")["beyond_guarantee"].all()] == [False, True]
     shutil.rmtree("study/curves")
     curves = plot("study --plot convergence").query("rounds > 0")
     assert [*curves.groupby("line")["beyond_guarantee"].all()] == [False, True]
@@ -281,19 +273,6 @@ def test_the_caption_is_a_file_that_replaces_no_text_of_the_user():
     plot("run")
     assert Path("figure.txt").read_text() == "my notes"
     assert "test RMSE" in Path("figure.caption.txt").read_text()
-
-
-def test_a_study_that_judged_only_single_rounds_gets_its_marks_when_started_again():
-    command = (
-        f"study {DATA} --topology complete --byzantine 1 --rounds 2 --over screen=gts --seeds 1 --jobs 1 --out study"
-    )
-    call(command)
-    runs = [json.loads(line) for line in Path("study/runs.jsonl").read_text().splitlines()]
-    earlier = [{"key": run["key"], "rows": run["rows"], "weakness": ""} for run in runs]
-    Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in earlier))
-    assert "Start the study again" in call("report study")
-    assert "(!)" in call(command)
-    assert "Start the study again" not in call("report study")
 
 
 @pytest.mark.parametrize(("varied", "axes"), [("topology=ring,complete", 1), ("data=synthetic,exam", 2)])

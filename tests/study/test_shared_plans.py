@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.formats.table import FORMAT
 from dmtl.study import _planning
 from dmtl.study._api import _build_study, _read_options
 
@@ -26,7 +25,7 @@ def plan_study(tmp_path, monkeypatch):
 
     def count_plans(options, over=OVER, **mode):
         plans.clear()
-        grid = _planning.plan_study(_build_study(over, 1, common | options), FORMAT, _read_options, **mode).grid
+        grid = _planning.plan_study(_build_study(over, 1, common | options), _read_options, **mode).grid
         return (list(grid.settings), grid.references), len(plans)
 
     return count_plans

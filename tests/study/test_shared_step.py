@@ -60,10 +60,10 @@ def test_other_data_need_no_equal_step_size():
 
 def test_a_method_keeps_its_step_size_if_only_another_one_has_a_screen(settings):
     over = {"algorithm": ["diffusion", "laplacian/median"]}
-    runs = dmtl.run_study(over=over, topology="complete", seeds=1, format=19, **settings).runs
+    runs = dmtl.run_study(over=over, topology="complete", seeds=1, **settings).runs
     losses = runs.groupby("algorithm").loss.mean()
     assert np.isfinite(losses["laplacian/median"])
-    single_loss = dmtl.simulate("complete", algorithm="diffusion", format=19, **settings).history["loss"][-1].mean()
+    single_loss = dmtl.simulate("complete", algorithm="diffusion", **settings).history["loss"][-1].mean()
     assert losses["diffusion"] == pytest.approx(single_loss)
 
 

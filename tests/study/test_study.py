@@ -420,9 +420,8 @@ def test_a_run_on_mpi_is_judged_without_what_it_prints(monkeypatch, settings):
     assert real.rows or real.why.startswith("diverged: rank ")
 
 
-def test_forbidding_held_out_rows_makes_another_run_except_in_a_stored_study():
+def test_forbidding_held_out_rows_makes_another_run():
     assert study_runs.compute_run_key({"held_out": 0}) != study_runs.compute_run_key({})
-    assert study_runs.compute_run_key({"held_out": 0, "format": 9}) == study_runs.compute_run_key({"format": 9})
 
 
 def test_a_published_table_is_repeated_beside_the_published_numbers(tmp_path, capsys, monkeypatch):

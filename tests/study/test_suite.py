@@ -11,7 +11,6 @@ from dmtl.cli.show import KNOWLEDGE, read_knowledge
 from dmtl.cli.study import parse_study
 from dmtl.experiment.registry import list_component_names
 from dmtl.study import _suite, runs
-from dmtl.study._results import Grid
 from dmtl.study._suite import FORGERIES, STANDARD_ATTACKS, find_identical_attacks
 from dmtl.study.grid import name_setting
 from tests.support.commands import dmtl
@@ -128,15 +127,10 @@ class Void(Attack):
 '''
 
 
-def test_an_earlier_study_keeps_its_attacks_and_says_so(tmp_path):
+def test_an_attack_without_a_model_had_no_way_to_act(tmp_path):
     options = SMALL | {"algorithm": "auto", "rounds": None, "byzantine": 1, "seeds": 1}
-    Grid({}, {}, {}).write(tmp_path, 14)
-    earlier = run_study({"attack": ["alie"]}, out=tmp_path, **options)
-    assert "forges no sealed record" in " ".join(earlier.warnings)
-    assert "no way to act" in " ".join(earlier.notes)
     (tmp_path / "void.py").write_text(VOID)
     current = run_study({"attack": {"alie": "alie", "void": f"{tmp_path}/void.py:Void"}}, **options)
-    assert "earlier release" not in " ".join(current.warnings)
     assert "For attack=void, the attack had no way to act" in " ".join(current.notes)
 
 

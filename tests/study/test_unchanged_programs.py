@@ -1,7 +1,6 @@
 """Ordinary programs, which the watch over code and data must neither stop nor make compute anything twice."""
 
 import ast
-import json
 import os
 import shutil
 import subprocess
@@ -321,59 +320,3 @@ def test_an_environment_inside_a_package_is_no_own_code():
     write({"__init__.py": "", "mine.py": "import importlib", "parts/rule.py": "", ".venv/lib/site-packages/big.py": ""})
     files = dmtl._own_code.follow_imports([os.path.abspath("mine.py")])
     assert {Path(file).name for file in files} == {"__init__.py", "mine.py", "rule.py"}
-
-
-FORMER_STUDIES = {
-    "lab": (LAB, {}, "src/lab/robust.py"),
-    "target": (TARGET, {}, "src/helper.py"),
-    "log": (LOGGED, {"data": "sites", "target": "y"}, "mine.py"),
-}
-FORMER_KEYS = {
-    "lab": "ebabb70555dbb8f372c69bd71800ae3801baeba1a8c053cddf83120aee8d1007+8b978ae6e8dce9f4",
-    "target": "85344cbb4283269444e46695e0032318cc477d194647382cf0631f904db6abaf+2a5ed36b10e5aa92",
-    "log": "fde0886271556afa12155c9445533f9fc6c3c7407777d728ad962ecc14781edb",
-}
-"""The key that release 0.21.0 gave the run of the own screen. That of 0.20.0 is the part before the plus sign."""
-
-
-def store_under_former_key(name, release):
-    key = FORMER_KEYS[name] if release == 21 else FORMER_KEYS[name].partition("+")[0]
-    present_key = next(iter(read_stored_runs(Path("kept"))))
-    for file in Path("kept").glob("*.json*"):
-        file.write_text(file.read_text().replace(present_key, key))
-    grid = json.loads(Path("kept/study.json").read_text())
-    Path("kept/study.json").write_text(json.dumps(grid | {"first_checked": {} if release == 21 else None}))
-
-
-@pytest.mark.parametrize("release", [20, 21])
-@pytest.mark.parametrize("name", FORMER_STUDIES)
-def test_a_run_of_an_earlier_release_stays_until_its_code_is_edited(name, release):
-    files, options, code_file = FORMER_STUDIES[name]
-    write(files)
-    start(**options)
-    store_under_former_key(name, release)
-    assert start(**options) == 0
-    write({"src/lab/plots.py": "COLOUR = 'blue'", "sites/job.log": "ended"})
-    assert start(**options) == 0
-    write({code_file: f"{files[code_file]}# A comment."})
-    assert start(**options) == 1
-
-
-@pytest.mark.parametrize("name", FORMER_STUDIES)
-def test_a_run_of_0_21_is_not_taken_after_an_edit(name):
-    files, options, code_file = FORMER_STUDIES[name]
-    write(files)
-    start(**options)
-    store_under_former_key(name, 21)
-    write({code_file: f"{files[code_file]}# A comment."})
-    assert start(**options) == 1
-
-
-def test_a_dry_run_leaves_the_folder_of_an_earlier_release_as_it_is():
-    write(LAB)
-    start()
-    store_under_former_key("lab", 21)
-    words = [f"--{name}={value}" for name, value in SYNTHETIC.items()]
-    done = commands.dmtl("study", *words, "--over=screen=mine.py:screen", "--seeds=1", "--out=kept", "--dry-run")
-    assert "2 runs, 2 of them done" in done.stderr
-    assert not Path("kept/former_keys.json").exists()

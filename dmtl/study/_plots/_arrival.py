@@ -4,8 +4,8 @@ Theory of operation
 -------------------
 The stored rounds do not tell: a run ends when its own models have settled, which happens at unequal distances, and
 the test of that takes rounds too. So the run is repeated twice in this process. The first repetition must reproduce
-the stored losses, and gives the start for the central solver, which thus finds a nearby minimiser if there are several.
-The second has no stopping criterion, and is measured after every round.
+the stored losses, unless another release computed them. It gives the start for the central solver, which thus finds a
+nearby minimiser if there are several. The second has no stopping criterion, and is measured after every round.
 """
 
 from __future__ import annotations
@@ -44,6 +44,8 @@ class Arrival(NamedTuple):
     """The distance of all honest models from the minimiser, relative to its norm. It is infinite after divergence."""
     is_goal_assumed: bool
     """Whether the method is the user's own, and is taken to seek one common model."""
+    is_redrawn: bool = False
+    """Whether the repetition differs from the losses that another release stored."""
 
 
 class _ApproachEndedError(Exception):
@@ -72,7 +74,7 @@ class _Approach(Observer):
             raise _ApproachEndedError
 
 
-def measure_arrival(settings: Mapping[str, Any], result: Result) -> Arrival:
+def measure_arrival(settings: Mapping[str, Any], result: Result, is_from_other_release: bool) -> Arrival:
     """Repeat a run until it is near its minimiser. Raise ConfigError, with a clause that says why, if it has none."""
     if parse_config(settings).asynchronous:
         raise ConfigError("asynchronous ranks have no common rounds")
@@ -89,9 +91,11 @@ def measure_arrival(settings: Mapping[str, Any], result: Result) -> Arrival:
     states = runner.run(judge=False).states
     end = Evaluation(runner.nodes, states)
     stored_losses = np.array([metrics.get("loss") for metrics in result.ranks.values()], float)
-    losses = [end.losses[rank] for rank in result.ranks]
-    if not np.allclose(losses, stored_losses, np.finfo(plan.config.dtype).eps ** 0.5, 1e-14):
-        raise ConfigError("repeating it gives other models, as with changed data or code, or a corrected method")
+    losses = [end.losses[rank] for rank in result.ranks if rank < plan.topology.size]
+    tolerance = np.finfo(plan.config.dtype).eps ** 0.5
+    is_redrawn = len(losses) != len(stored_losses) or not np.allclose(losses, stored_losses, tolerance, 1e-14)
+    if is_redrawn and not is_from_other_release:
+        raise ConfigError("repeating it gives other models, as with changed data or code")
     minimiser = objective.find_minimiser(_stack_models(plan, end), MAX_DISTANCE / 100)
     approach = _Approach(plan, minimiser, 2 * end.round + 100 if plan.config.stop else np.inf)
     plan = replace(plan, config=msgspec.structs.replace(plan.config, stop="", eval_every=1))
@@ -99,8 +103,8 @@ def measure_arrival(settings: Mapping[str, Any], result: Result) -> Arrival:
         with suppress(_ApproachEndedError):
             Runner(plan, observers=[approach], progress=False).run(judge=False)
     except DivergedError:
-        return Arrival(gap, np.nan, np.nan, np.inf, not method)
-    return Arrival(gap, *approach.progress, not method)
+        return Arrival(gap, np.nan, np.nan, np.inf, not method, is_redrawn)
+    return Arrival(gap, *approach.progress, not method, is_redrawn)
 
 
 def _stack_models(plan: Plan, evaluation: Evaluation) -> Mat:

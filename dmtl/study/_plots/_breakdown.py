@@ -187,10 +187,10 @@ def _find_capacity(sweep: Sweep, runs: Sequence[Result], counts: Sequence[int], 
     admit = partial(admit_stored_code, settings_file=(sweep.folder or Path()) / GRID_FILE)
     capacities = set()
     for run in {run.seed: run for run, count in zip(runs, counts, strict=True) if count == max(counts)}.values():
-        try:  # A run that has diverged has stored none, nor has one of a release up to 0.21.0.
+        try:  # A run may have stored none, as after a divergence.
             if not (capacity := get_capacity(run.taken) or stored.get((run.seed, run.setup.get("screen")))):
                 if run.key not in sweep.grid.settings:
-                    raise ConfigError("the study lacks its settings. Start it again.")
+                    raise ConfigError("the study lacks its settings.")
                 with guard_imports(admit) if sweep.folder else nullcontext():
                     capacity = describe_capacity(plan_for_runner(parse_config(sweep.grid.settings[run.key])))
         except DmtlError as error:

@@ -12,6 +12,7 @@ import numpy as np
 from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.experiment._stored_code import ConsentError, admit_stored_code
+from dmtl.formats.releases import is_other_release
 from dmtl.places import guard_imports
 from dmtl.results.report._canvas import WIDTHS, add_legend, make_panels, set_log_scale, style_axes
 from dmtl.results.report.figures import COLOURS
@@ -20,6 +21,7 @@ from dmtl.results.report.lettering import escape_label
 from dmtl.study._plots._arrival import MAX_DISTANCE, Arrival, measure_arrival
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
+from dmtl.study._plots.sources import describe_redrawn_lines
 from dmtl.study._results import GRID_FILE
 from dmtl.study.statistics import compute_mean_interval
 from dmtl.study.tables import format_aligned_rows
@@ -72,6 +74,9 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     if any(seed.is_goal_assumed for seeds in points.values() for seed in seeds):
         notes.append("Your own method is taken to seek one common model, unless it extends a built-in one.")
     notes += ["A gap or cost of 0 is not drawn."] * (len(drawn_records) < len(records))
+    notes += describe_redrawn_lines(
+        [" on ".join(filter(None, key)) for key, seeds in points.items() if any(seed.is_redrawn for seed in seeds)]
+    )
     caption = " ".join([*notes, *omissions])
     figure = _draw_costs(drawn_records, metric, WIDTHS[width or 1])
     return Chart(figure, records, caption, f"{format_aligned_rows(rows, 2)}\n\n{wrap_to_terminal(caption)}\n")
@@ -83,6 +88,7 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
     points = defaultdict[tuple[str, str], list[Arrival]](list)
     reasons: dict[tuple[str, str], str] = {}
     folder = sweep.folder
+    is_other = is_other_release(sweep.grid.release)
     guard = guard_imports(partial(admit_stored_code, settings_file=folder / GRID_FILE)) if folder else nullcontext()
     with guard, np.errstate(all="ignore"):
         for result in sweep.results:
@@ -92,10 +98,8 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
             key = (", ".join(labels.values()) or result.setup.get("algorithm", "all runs"), graph)
             try:
                 if result.failed or result.key not in sweep.grid.settings:
-                    raise ConfigError(
-                        "its run failed" if result.failed else "its settings are missing; run the study again"
-                    )
-                points[key].append(measure_arrival(sweep.grid.settings[result.key], result))
+                    raise ConfigError("its run failed" if result.failed else "its settings are missing")
+                points[key].append(measure_arrival(sweep.grid.settings[result.key], result, is_other))
             except ConsentError:
                 raise
             except (DmtlError, np.linalg.LinAlgError) as error:  # The remaining seeds would flatter the method.

@@ -94,6 +94,10 @@ class Course(msgspec.Struct):
                 file.write(msgspec.json.encode(self))
 
 
+class RedrawnCourse(Course):
+    """The course that today's rules give a run of another release, whose stored losses they do not reproduce."""
+
+
 def load_course(study: Path, key: str) -> Course | None:
     """Return the course that a study has stored for a run, or None if it is missing or damaged."""
     try:

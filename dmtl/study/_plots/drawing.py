@@ -43,8 +43,8 @@ from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.reader import RankRun, Run
 from dmtl.results.report.trust_map import TRUST_LABEL, draw_trust
 from dmtl.study._figures import has_common_unit
-from dmtl.study._plots.course import MAX_DRAWN_FEATURES, MAX_DRAWN_RANKS, Course, Member, align_curves
-from dmtl.study._plots.sources import Source
+from dmtl.study._plots.course import MAX_DRAWN_FEATURES, MAX_DRAWN_RANKS, Course, Member, RedrawnCourse, align_curves
+from dmtl.study._plots.sources import Source, describe_redrawn_lines
 from dmtl.study.tables import BEYOND_GUARANTEE_TEXT, UNCONVERGED_TEXT
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class Plot(NamedTuple):
     """The content of each file by its suffix. The plotted numbers are under ".csv"."""
     caption: str
     omissions: Sequence[str]
-    """Sentences that say which lines were left out, and why."""
+    """Sentences that say which lines were left out, or do not show the stored runs, and why."""
     text: str = ""
     """The numbers that are printed."""
 
@@ -109,6 +109,9 @@ def draw_plot(
     ]
     if not courses:
         raise ConfigError(f"the figure {kind!r} would be empty. {' '.join(omissions) or 'No run has results.'}")
+    omissions += describe_redrawn_lines(
+        [_name_line(key) for key, seeds in courses.items() if any(isinstance(seed, RedrawnCourse) for seed in seeds)]
+    )
     lines_beyond_guarantee = {key for key in courses if any(source.beyond for source in lines[key])}
     inches = WIDTHS[width or min(count, 2)]
     with rc_context(PAPER_STYLE):

@@ -6,8 +6,9 @@ Theory of operation
 -------------------
 No rank knows the objective, and no folder has the models of past rounds. But a run gives the same models whenever it is
 repeated, so a figure that needs more than was stored repeats the run in this process. The repetition counts only if it
-reproduces the stored losses. It runs no user code that the settings name, so a study records the disagreement of such
-runs while it computes them.
+reproduces the stored losses, or if another release computed these; the figure then says that today's rules drew it. A
+repetition runs no user code that the settings name, so a study records the disagreement of such runs while it computes
+them.
 """
 
 from __future__ import annotations
@@ -20,18 +21,30 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import numpy as np
 
+from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.experiment.user_code import guard_imports
+from dmtl.formats.migration import migrate_settings
+from dmtl.formats.releases import is_other_release
 from dmtl.results.report.hindsight import refuse_code
 from dmtl.results.report.metrics import measure_late_loss_change
 from dmtl.results.report.reader import Run
 from dmtl.runtime.runner import Runner
-from dmtl.study._plots.course import CURVES_FOLDER, Course, CourseLog, DisagreementLog, load_course, read_course
+from dmtl.study._plots.course import (
+    CURVES_FOLDER,
+    Course,
+    CourseLog,
+    DisagreementLog,
+    RedrawnCourse,
+    load_course,
+    read_course,
+)
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective
 from dmtl.study._results import Grid, Result
 from dmtl.study._setup import describe_setup
@@ -59,7 +72,7 @@ class Source:
     powerless: bool
     course: Course | None
     home: tuple[Path, str] | None = None
-    """The folder of its study and its key, under which a repetition is stored."""
+    """The folder of its study and its key, under which a repetition is stored. Only this release's runs have one."""
     alone: Mapping[str, float] = field(default_factory=dict)
     """The mean test metrics of its honest ranks when each learns alone, where these are known."""
     is_variant: bool = False
@@ -67,6 +80,7 @@ class Source:
     notes: Sequence[str] = ()
     """Sentences on the differences between the runs of its study that their labels do not show."""
     unconverged: bool = False
+    is_from_other_release: bool = False
 
     @property
     def remark(self) -> str:
@@ -96,15 +110,12 @@ class Source:
         is_missing = metric in ("gap", "objective", "disagreement") and metric not in curves and not is_certified
         if self.course is None or is_missing:
             if not self.settings:
-                advice = "; give the command of the study once more, which computes nothing again" if self.home else ""
-                raise ConfigError(f"its folder lacks its settings{advice}")
+                raise ConfigError("its folder lacks its settings")
             try:
                 with guard_imports(refuse_code), np.errstate(all="ignore"):
                     new_course = self._repeat_run(metric if is_missing else "")
             except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
-                is_outdated = self.home and metric == "disagreement" and isinstance(error, NotImplementedError)
-                advice = "; repeat the study with another --out, which records it" if is_outdated else ""
-                raise ConfigError(str(error).rstrip(".") + advice) from error
+                raise ConfigError(str(error).rstrip(".")) from error
             if self.home and not (self.home[0] / CURVES_FOLDER).is_symlink():
                 with suppress(ResultsError):  # The folder might not be writable.
                     new_course.write(*self.home)
@@ -129,11 +140,11 @@ class Source:
         models = [model for _, model in sorted(log.models.items())]
         losses = [runner.nodes[rank].task.loss(model) for rank, model in sorted(log.models.items())]
         tolerance = np.finfo(config.dtype).eps ** 0.5
-        if len(losses) != len(self.losses) or not np.allclose(losses, np.array(self.losses, float), tolerance, 1e-14):
-            raise ConfigError(
-                "repeating it gives other models, as with changed data, a lost rank or a corrected method"
-            )
         course = log.build_course()
+        if len(losses) != len(self.losses) or not np.allclose(losses, np.array(self.losses, float), tolerance, 1e-14):
+            if not self.is_from_other_release:
+                raise ConfigError("repeating it gives other models, as with changed data or a lost rank")
+            course = RedrawnCourse(**msgspec.structs.asdict(course))
         course.curves["disagreement"] = [disagreement.average(round or 0) for round in course.curves["rounds"]]
         if objective:
             values = np.array([log.objectives.get(int(round or 0), np.nan) for round in course.curves["rounds"]])
@@ -142,6 +153,16 @@ class Source:
                 minimum = objective.minimise(np.column_stack(models).astype(float))
                 course.curves["gap"] = np.maximum(values - minimum, objective.precision * max(abs(minimum), 1)).tolist()
         return course
+
+
+def describe_redrawn_lines(names: Sequence[str]) -> list[str]:
+    """Return the sentence on the lines or points whose repetition differs from what another release stored, if any."""
+    if not names:
+        return []
+    return [
+        f"Today's rules drew {join_first_items([*map(repr, names)], 3)}: the repetition differs from the losses that "
+        "another release stored."
+    ]
 
 
 def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
@@ -170,11 +191,13 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
         seed = run.config.get("seed", 0)
         baseline_metrics = _average_test_metrics([rank.alone for rank in run.scored])
         is_variant = is_screened_variant(run.config.get("algorithm", {}))
+        versions = [rank.start.get("versions") for rank in run.ranks if rank.start]
+        is_other = any(not isinstance(entry, Mapping) or is_other_release(entry.get("dmtl")) for entry in versions)
         source = Source(
             "",
             line,
             seed,
-            run.config,
+            migrate_settings(run.config) if is_other and run.config else run.config,
             losses,
             is_beyond_guarantee,
             is_attack_powerless,
@@ -183,6 +206,7 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
             baseline_metrics,
             is_variant,
         )
+        source.is_from_other_release = is_other
         source.is_personalised = bool(run.config.get("personalise"))
         source.notes = ["Only ranks that are honest in all runs are scored."] * bool(run.unscored)
         source.unconverged = bool(losses and not run.config.get("stop") and measure_late_loss_change(run))
@@ -219,13 +243,13 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
     notes = condense_notes(
         [*describe_setup(included_results, grid.over), *describe_comparison(included_results, included_results)]
     )
+    is_other = is_other_release(grid.release)
     sources = []
     for result in results:
         if layout.includes(result):
             panel = make_label(result, [name for name in grid.over if name not in rows and len(grid.over[name]) > 1])
             losses = [metrics.get("loss") for _, metrics in sorted(result.ranks.items())]
             settings = grid.settings.get(result.key, {})
-            storage_location = (folder, result.key)
             line = make_label(result, rows)
             sources.append(
                 Source(
@@ -236,13 +260,14 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
                     losses,
                     result.beyond,
                     result.powerless,
-                    load_course(*storage_location),
-                    storage_location,
+                    load_course(folder, result.key),
+                    None if is_other else (folder, result.key),
                     _average_test_metrics([*result.alone.values()] if result.ranks else []),
                     result.is_variant,
                     result.is_personalised,
                     notes,
                     result.unconverged,
+                    is_other,
                 )
             )
     return sources

@@ -1,0 +1,42 @@
+"""The stored files of a study. Each names the release that wrote it, except those of releases up to 0.22.0."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dmtl.formats.migration import drop_retired_settings
+from dmtl.formats.numbers import check_format_number
+from dmtl.formats.table import FORMAT
+
+ALL_RANKS = "all ranks"
+"""The trait of a study whose stored cells score all honest ranks of each run, and not the same ones."""
+SEPARATE_GRAPHS = "separate graphs"
+"""The trait of a study whose stored cells are not narrowed to the ranks that are honest on every graph."""
+UNRECORDED_SPLIT = "unrecorded split"
+"""The trait of a study that has not recorded whether its data bring their own test rows."""
+_LAST_FORMAT_BY_TRAIT = {ALL_RANKS: 8, SEPARATE_GRAPHS: 12, UNRECORDED_SPLIT: 11}
+
+
+def encode_grid(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the content of a study's list of runs."""
+    return {"format": FORMAT} | {name: value for name, value in fields.items() if name != "traits"}
+
+
+def migrate_grid(content: Mapping[str, Any], source: object) -> dict[str, Any]:
+    """Return the fields of a stored list of runs as today's. Raise ResultsError if its format cannot be read."""
+    number = check_format_number(content.get("format", 2), source)
+    traits = [trait for trait, last_format in _LAST_FORMAT_BY_TRAIT.items() if number <= last_format]
+    settings = {key: drop_retired_settings(run) for key, run in content.get("settings", {}).items()}
+    return {"release": None, "references": {}, **content, "settings": settings, "traits": traits}
+
+
+def migrate_study_run(record: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a stored run of a study as today's."""
+    fields = {"release": None} | {name: value for name, value in record.items() if name != "is_judged_whole"}
+    if fields["release"] is None:  # A run on MPI ranks may have the date of its last event as 'time'.
+        fields["rows"] = [
+            {name: value for name, value in dict(row).items() if not (name == "time" and (value or 0) > 1e9)}
+            for row in record["rows"]
+        ]
+    return fields
