@@ -53,7 +53,7 @@ def table(tmp_path):
 @contextmanager
 def take_plain_steps():
     """Make 'diffusion' take one step size for all columns."""
-    with mock.patch.object(RankTasks, "_has_column_steps", False):
+    with mock.patch.object(RankTasks, "_has_column_steps", return_value=False):
         yield
 
 

@@ -110,10 +110,10 @@ def test_a_layer_of_pytorch_is_a_matrix_of_inputs_and_bias_by_outputs():
     w = task.start(np.random.default_rng(0))
     task.loss(w)  # This loads the parameters into the module.
     tensors = [tensor.detach().numpy() for tensor in task.network.module.parameters()]
-    for layer, weight, bias in zip(_list_layers(task, True), tensors[::2], tensors[1::2], strict=True):
+    for layer, weight, bias in zip(_list_layers(task), tensors[::2], tensors[1::2], strict=True):
         assert np.array_equal(layer.extract_matrix(w), np.vstack((weight.reshape(len(bias), -1).T, bias)))
     shared = Shared(task, ("conv1",), w[:208])
-    for layer, whole in zip(_list_layers(shared, True), _list_layers(task, True)[1:], strict=True):
+    for layer, whole in zip(_list_layers(shared), _list_layers(task)[1:], strict=True):
         assert np.array_equal(layer.extract_matrix(w[208:]), whole.extract_matrix(w))
 
 

@@ -52,6 +52,6 @@ def test_the_advice_loads_no_code_that_the_stored_settings_name(setting, tmp_pat
     source = tmp_path / "own.py"
     source.write_text(f"open({str(tmp_path / 'loaded')!r}, 'w').close()")
     algorithm = {"name": "smtl"} | {setting: f"{source}:Own"}
-    stored = {"format": 10, "algorithm": algorithm, "task": {"name": "least-squares"}}
+    stored = {"planning": {"can_personalise": True}, "algorithm": algorithm, "task": {"name": "least-squares"}}
     assert "--personalise" in advise_if_worse_than_alone(stored, False, False)
     assert not (tmp_path / "loaded").exists()
