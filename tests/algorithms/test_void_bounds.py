@@ -14,7 +14,7 @@ from dmtl.core.types import Needs
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan
 from dmtl.experiment.saved_models import read_models
-from dmtl.formats.settings import fill_format_defaults
+from dmtl.formats.migration import migrate_settings
 from dmtl.runtime.simulated import run_nodes
 from tests.algorithms.test_bounded_duals import ALONE, GRAPH, TASKS
 from tests.support import commands
@@ -36,7 +36,7 @@ def test_a_screen_brings_a_cap_and_a_stored_run_keeps_its_unbounded_duals(name):
     assert planned.config.algorithm["cap"] == 0.1
     assert Needs.UNSCREENED not in planned.algorithm.needs
     assert not planned.warnings
-    assert plan(parse_config(fill_format_defaults(raw, 2))).method.cap is None
+    assert plan(parse_config(migrate_settings(raw | {"format": 1}))).method.cap is None
     assert plan(parse_config({**raw, "screen": "average"})).method.cap is None
 
 

@@ -51,7 +51,7 @@ COMMANDS = {
     "export": ["run --task s0 --out model.onnx"],
     "report": ["run --all", "run --json"],
     "watch": ["run --once"],
-    **{name: ["run --rank 0"] for name in ("rejoin", "join")},
+    "rejoin": ["run --rank 0"],
     "timeline": ["run"],
     "unpack": ["run --out next"],
     "study": [STUDY],

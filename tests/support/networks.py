@@ -148,7 +148,7 @@ def sealed_gossip(topology: Topology, tasks: Sequence, dtype=np.float64) -> Goss
     links = topology.mixing.links
     selection = Selection(links, links.size)
     session = Session(
-        codec, plan_schedule(selection, count_passes(design), codec.record_bytes, Conditions(), False, False), selection
+        codec, plan_schedule(selection, count_passes(design), codec.record_bytes, Conditions(), False), selection
     )
     session.prepare_tasks(dict(enumerate(tasks)))
     session.accept_announcements([session.seal_first_summaries(rank) for rank in range(len(tasks))])

@@ -82,14 +82,10 @@ def test_a_twin_builds_the_tasks_of_the_complete_rows_only_if_rows_may_be_privat
     assert build.call_count == build_count
 
 
-@pytest.mark.parametrize(("stored_format", "search_count"), [(14, 1), (13, 2)])
-def test_a_few_gaps_cause_no_second_search_unless_a_stored_run_had_one(stored_format, search_count, tmp_path):
-    with (
-        patch.object(SummarySearch, "__call__", autospec=True, side_effect=SummarySearch.__call__) as search,
-        patch("dmtl.experiment._auto.mixed_setup.get_true_format", return_value=stored_format),
-    ):
+def test_a_few_gaps_cause_no_second_search(tmp_path):
+    with patch.object(SummarySearch, "__call__", autospec=True, side_effect=SummarySearch.__call__) as search:
         make_runner(draw_table(), tmp_path).run()
-    assert search.call_count == search_count
+    assert search.call_count == 1
 
 
 def summarise_sites():
