@@ -208,7 +208,8 @@ def make_settings_reader(flags: dict[str, Any], quiet: bool = True) -> Callable[
     from pathlib import Path
 
     from dmtl.cli._console import print_notice
-    from dmtl.experiment.settings import CONFIG, describe_override, is_fault_lost, resolve_options
+    from dmtl.experiment.settings import CONFIG, describe_override, is_fault_lost, read_settings_file, resolve_options
+    from dmtl.formats.migration import describe_adoption
     from dmtl.runtime.mpi.world import detect_launcher
 
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
@@ -230,6 +231,12 @@ def make_settings_reader(flags: dict[str, Any], quiet: bool = True) -> Callable[
                 [Path(path)] if path else [], texts, has_consent, Path(resume, "config.toml") if resume else None
             )
         settings, overrides = resolve_options(stated_options, saved_run_settings)
+        if (
+            path
+            and not (resume or detect_launcher().rank)
+            and (text := describe_adoption(read_settings_file(path), path))
+        ):
+            print_notice(text, warning=True)
         for entry, later in () if quiet or resume or detect_launcher().rank else overrides:
             if entry.priority > CONFIG or is_fault_lost(entry, later, settings):
                 print_notice(describe_override(entry, later, settings), warning=True)

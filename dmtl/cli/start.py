@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from time import monotonic
 from typing import Any
@@ -14,7 +15,7 @@ import msgspec
 from dmtl._inputs.kinds import Change, Kind, add_remedy, drop_remedy, find_kind, get_brief, get_remedy, tag_sentence
 from dmtl._inputs.text import add_nodes
 from dmtl.cli._console import print_notice
-from dmtl.core.errors import DmtlError
+from dmtl.core.errors import DmtlError, ResultsError
 from dmtl.experiment._checked_run import warn_of_short_step
 from dmtl.experiment._defence.cut_warnings import repeats_cut, warn_of_cuts
 from dmtl.experiment._defence.safeguard import describe_defence, name_defence
@@ -23,6 +24,8 @@ from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import format_method_name, name_graph
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import find_builtin_method, make_from_spec
+from dmtl.formats._run_files import choose_files
+from dmtl.formats.releases import name_release
 from dmtl.network.generators.common import name_nodes
 from dmtl.results._new_folder import assign_new_folder
 from dmtl.results.recorder import describe_weakness
@@ -192,7 +195,7 @@ def start_run(
             from dmtl.runtime.local.backend import Local
             from dmtl.runtime.local.forked import Forked, choose_process_count
 
-            with break_silence(print_notice, not quiet):
+            with _add_release_to_errors(resume), break_silence(print_notice, not quiet):
                 plan = plan_for_runner(parse_config(settings()))
                 processes = choose_process_count(plan)
                 return _execute_plan(
@@ -212,7 +215,7 @@ def start_run(
                 return read_settings()
 
     try:
-        with break_silence(print_notice, backend.first and not quiet):
+        with _add_release_to_errors(resume), break_silence(print_notice, backend.first and not quiet):
             code = _execute_plan(
                 backend.plan_together(lambda: parse_config(settings())),
                 backend,
@@ -227,6 +230,25 @@ def start_run(
         code = error.exit_code
     backend.exit(code)
     return code
+
+
+def _name_other_release(folder: str) -> str:
+    """Return a phrase for the release that last started the run in a folder, or an empty string if this one did."""
+    with suppress(ResultsError):
+        if (files := choose_files(Path(folder))).is_of_other_release:
+            return name_release(files.latest_version)
+    return ""
+
+
+@contextmanager
+def _add_release_to_errors(resume: str) -> Iterator[None]:
+    """Let an error name the release that can finish the run in the folder ``resume``, unless this one has begun."""
+    try:
+        yield
+    except DmtlError as error:
+        if resume and str(error) and (release := _name_other_release(resume)):
+            error.args = (f"{error} The run is unchanged, and can be finished by {release}, which began it.",)
+        raise
 
 
 def _read_settings_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
@@ -272,14 +294,17 @@ def _execute_plan(
 
 def rejoin_run(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
     """Run one rank of the run with these ``settings``, whose other ranks are running; return the exit code."""
-    from dmtl.formats.numbers import declare_format
     from dmtl.runtime.tcp.backend import Rejoining
 
+    if release := _name_other_release(settings["out"]):
+        raise ResultsError(
+            f"{release} began the run in {settings['out']}, and all its ranks must follow the same rules. Rejoin with "
+            "that release, or stop the job and resume it as a whole."
+        )
     backend = Rejoining(parse_config(settings), rank)
     plan = backend.plan
     state = backend.state
     files = RunningFiles(plan, state.view.round)
     console = Console(plan, backend, quiet)
     runner = Runner(plan, backend, [console], files=files, states=[state], signals=True, progress=not quiet)
-    with declare_format(files.job_format):
-        return runner.run().exit_code
+    return runner.run().exit_code

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import wraps
 from math import log
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
 import numpy as np
 
@@ -14,6 +15,8 @@ from dmtl.core.types import Exchange
 __all__ = ["Play", "Record", "Stop", "is_record_due", "run", "run_round", "run_rushing_round"]
 
 _LOG_GROWTH = log(1.1)
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
 
 Play = Callable[[Any, Exchange, Any], Any]
 """A function of a node, its exchange and its state that returns the state after one round."""
@@ -34,6 +37,24 @@ class Stop:
         """The state before the current round."""
 
 
+def _refer_to_simulate(function: Callable[_P, _T]) -> Callable[_P, _T]:
+    """Let a call that was meant for ``dmtl.simulate`` raise a TypeError that says so."""
+
+    @wraps(function)
+    def call(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
+        has_exchange = len(arguments) > 1 or "exchange" in keywords
+        if not has_exchange or keywords.keys() & {"data", "algorithm", "topology"}:
+            raise TypeError(
+                "dmtl.run(node, exchange, rounds) is the loop of a single rank. For an experiment like those of the "
+                "command 'dmtl run', call dmtl.simulate(graph, data='produc', algorithm='laplacian', ...), where graph "
+                "is the topology."
+            )
+        return function(*arguments, **keywords)
+
+    return call
+
+
+@_refer_to_simulate
 @np.errstate(over="ignore", invalid="ignore")  # Malicious messages may hold anything. The node checks its model.
 def run(
     node: Node,

@@ -2,29 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-
 from dmtl.core.errors import ResultsError
 from dmtl.formats.table import FORMAT
 
-__all__ = ["NewerFormatError", "check_format_number", "declare_format", "declared_format", "refuse_newer_format"]
-
-_OLDEST_COMPATIBLE_FORMAT = 15
-"""The oldest format whose readers understand the events, states and models that this version writes."""
-declared_format = ContextVar("declared_format", default=FORMAT)
-"""The format that a rank's events, states and model declare."""
-
-
-@contextmanager
-def declare_format(job_format: int) -> Iterator[None]:
-    """Let a rank that joins a job declare the job's format, if it can. An earlier release refuses a newer one."""
-    token = declared_format.set(job_format if _OLDEST_COMPATIBLE_FORMAT <= job_format <= FORMAT else FORMAT)
-    try:
-        yield
-    finally:
-        declared_format.reset(token)
+__all__ = ["NewerFormatError", "check_format_number", "refuse_newer_format"]
 
 
 class NewerFormatError(ResultsError):

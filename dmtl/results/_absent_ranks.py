@@ -6,10 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dmtl._inputs.text import join_first_items
-from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.results.files import Log, count_run_ranks, read_config, read_rank_logs
-
-__all__ = ["COPY_ADVICE", "describe_absent_ranks", "find_absent_ranks"]
 
 
 def find_absent_ranks(folder: Path, logs: Mapping[int, Log] | None = None) -> list[int]:

@@ -27,8 +27,9 @@ from dmtl.experiment.termination import (
     measure_change,
 )
 from dmtl.formats._reading import UnreadableError
+from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.formats.numbers import NewerFormatError
-from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
+from dmtl.results._absent_ranks import describe_absent_ranks, find_absent_ranks
 from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network, advise_on_strength
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following

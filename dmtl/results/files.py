@@ -35,8 +35,8 @@ from dmtl.formats._reading import skip_if_absent
 from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, ChosenFiles, choose_files, compute_start_key
 from dmtl.formats.events import upgrade_event
 from dmtl.formats.host_files import MAX_ARCHIVE_BYTES, Place
+from dmtl.formats.migration import complete_settings
 from dmtl.formats.numbers import refuse_newer_format
-from dmtl.formats.settings import add_format_version, detect_format, fill_format_defaults
 
 __all__ = [
     "Log",
@@ -114,6 +114,10 @@ class Group(msgspec.Struct):
     poison: NamedSpec | None = None
 
 
+class _Planning(msgspec.Struct, frozen=True):
+    stated_defaults: tuple[str, ...] = ()
+
+
 class Settings(msgspec.Struct):
     """The expected types of the settings that reports show."""
 
@@ -128,6 +132,7 @@ class Settings(msgspec.Struct):
     task: NamedSpec | None = None
     screen: list[NamedSpec] = []
     byzantine: list[Group] = []
+    planning: _Planning = _Planning()
 
 
 def read_config(folder: Path) -> dict[str, Any]:
@@ -149,7 +154,7 @@ def read_config(folder: Path) -> dict[str, Any]:
 def read_settings(folder: Path) -> dict[str, Any]:
     """Return ``read_config(folder)`` with defaults for the settings that its format lacked, so runs can be compared."""
     config = read_config(folder)
-    return config and fill_format_defaults(add_format_version(config), detect_format(config))
+    return config and complete_settings(config)
 
 
 def _is_within_depth(value: Any, depth: int) -> bool:

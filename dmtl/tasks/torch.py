@@ -74,7 +74,6 @@ class Torch(RidgeSettings, Rescalable):
     """of the forward pass for gradients; parameters and messages stay as they are"""
     threads: int = 1
     """threads of PyTorch in each process; another number may change the last bits"""
-    _inserted_settings: ClassVar[Mapping[str, int]] = {"precision": 7}
 
     def __post_init__(self) -> None:
         check_task_settings("torch", self.l2, self.batch)

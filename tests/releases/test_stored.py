@@ -1,4 +1,4 @@
-"""What a release has stored opens whole, and its runs reach the models of that release. ``store.py`` makes them."""
+"""What a release has stored opens whole, and its stopped runs go on under today's rules. ``store.py`` makes them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from dmtl.experiment.config import Config, hash_config, parse_config, to_toml
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import make_from_spec
 from dmtl.formats.settings import detect_format
-from dmtl.formats.table import FORMAT, SETTINGS
+from dmtl.formats.table import FORMAT, RETIRED, SETTINGS
 from tests.releases.store import (
     CLIPPED_RUNS,
     FITS,
@@ -52,11 +52,7 @@ from tests.support.commands import dmtl
 FIRST = "ef2b844"
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))
 LATER = [release for release in RELEASES if release != FIRST]
-CORRECTED = {(FIRST, "default-step"), (FIRST, "trace-norm")}
-WITH_LOST_VOTES = ("0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")
-"""The releases in which a neighbour that failed a check of 'median-pull' had no vote."""
-OTHER_PROCESSOR = 1e-13
-"""The stored checkpoints have the rounding errors of the processor that computed them."""
+EARLIER = "an earlier release"
 
 
 @cache
@@ -157,63 +153,39 @@ def test_a_stored_fit_gives_the_predictions_and_intervals_of_its_release(enter, 
 
 
 @pytest.mark.parametrize(("release", "name"), CASES)
-def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_why_not(enter, release, name):
+def test_a_stored_run_goes_on_from_its_state_and_says_so_once(enter, release, name):
     enter(release, name)
     before = contents(name)
-    said = [ran("run", "-q", "--config", f"{name}/config.toml", "--out", "again"), ran("run", "-q", "--resume", name)]
-    assert said[0] == said[1]
-    if (release, name) in CORRECTED:
-        assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
-    elif (release, name) == ("0.14.0", "stream"):
-        assert "spoil its final model" in said[0]
-        wanted = known(release)["runs"][name]
-        for folder in ("again", name):
-            assert np.linalg.norm(np.subtract(models(Path(folder)), wanted)) < 0.1 * np.linalg.norm(wanted)
-    elif (release, name) == ("0.16.0", "step-clipping"):
-        assert "leave an honest rank behind" in said[0]
-        wanted = np.array(known(release)["runs"][name])
-        for folder in ("again", name):
-            reached = np.array(models(Path(folder)))
-            assert reached.var(axis=0).sum() < 1.001 * wanted.var(axis=0).sum()
-            assert np.linalg.norm((reached - wanted).mean(axis=0)) < 0.2 * np.linalg.norm(wanted.mean(axis=0))
-    elif name in ("held-out", "trusting-network", "cautious-network") and release in WITH_LOST_VOTES:
-        assert all(len(text.splitlines()) == 1 and "most of the votes" in text for text in said)
-        wanted = known(release)["runs"][name]
-        assert np.linalg.norm(np.subtract(models(Path(name)), wanted)) < 0.25 * np.linalg.norm(wanted)
-    else:
-        is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
-        assert ("extreme slopes" in said[0]) == is_corrected
-        assert not said[0] or "corrected estimator" in said[0]
-        wanted = known(release)["runs"][name]
-        if is_corrected:  # It must reach the models of a new run on the same rows, with the caution of its release.
-            caution = "" if release in ("0.7.0", "0.8.0") else ":trust_majority=false"
-            ran("run", "-q", *f"{MIXED_RUNS[name]}{caution}".split(), "--out", "new")
-            corrected = models(Path("new"))
-            assert np.linalg.norm(np.subtract(corrected, wanted)) < 0.05 * np.linalg.norm(wanted)
-            wanted = corrected
-        # In release 0.8.0 the rounding of the processor decided which rows MOCHA drew.
-        tolerance = 0.01 if (release, name) == ("0.8.0", "learned-relations") else 1e-8
-        if name == "auto-attacked" and release in ("0.10.0", "0.11.0", "0.12.0"):
-            assert "The prior now weighs" in said[0]
-            tolerance = 0.02
-        if name == "auto" and release in ("0.10.0", "0.11.0", "0.12.0", "0.13.0", "0.14.0"):
-            assert "kept pushing" in said[0]
-            tolerance = 0.01
-        if (release, name) == ("0.17.0", "tolerance"):
-            assert "weaken a large site" in said[0]
-            tolerance = 0.02
-        if name == "personalised" and release in ("0.11.0", "0.12.0", "0.13.0", "0.14.0", "0.15.0"):
-            assert "differed in few slopes" in said[0]
-            tolerance = 0.02
-        for folder in ("again", name):
-            assert_models(folder, wanted, tolerance)
-    if detect_format(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
-        for path, content in before.items():  # checkpoints are deleted when they are outdated, and events appended
-            assert path.read_bytes().startswith(content) if path.exists() else path.suffix == ".tar"
+    stored = tomllib.loads(Path(name, "config.toml").read_text())
+    said = ran("run", "--resume", name)
+    assert said.count(EARLIER) == 1
+    assert "only a starting point" not in said
+    has_records = stored["algorithm"]["name"] == "mixed-model" or stored["algorithm"].get("sealed", False)
+    assert ("goes on from round 0" in said) == (has_records and detect_format(stored) < FORMAT)
+    resumed = tomllib.loads(Path(name, "config.toml").read_text())
+    assert resumed["format"] == FORMAT
+    assert [resumed[key]["name"] for key in ("algorithm", "topology")] == [
+        stored[key]["name"] for key in ("algorithm", "topology")
+    ]
+    wanted = known(release)["runs"][name]  # Other rules may lead elsewhere, but not far.
+    assert np.linalg.norm(np.subtract(models(Path(name)), wanted)) < 0.3 * np.linalg.norm(wanted)
+    for path, content in before.items():
+        assert path.suffix != ".jsonl" or path.read_bytes().startswith(content)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_stored_settings_run_under_todays_rules(enter, release):
+    enter(release, "own-file")
+    stored = tomllib.loads(Path("own-file/config.toml").read_text())
+    said = ran("run", "-q", "--config", "own-file/config.toml", "--out", "again")
+    assert said.count(EARLIER) == (detect_format(stored) < FORMAT)
+    assert not ran("run", "-q", "--config", "again/config.toml", "--out", "third")
+    assert models(Path("third")) == models(Path("again"))
+    assert "preprocessing" not in tomllib.loads(Path("again/config.toml").read_text())
 
 
 @pytest.mark.parametrize("name", ["default-step", "trace-norm"])
-def test_a_corrected_run_goes_on_to_the_limit_of_the_corrected_method(enter, name):
+def test_a_run_whose_rule_has_changed_goes_on_to_the_limit_of_todays_method(enter, name):
     enter(FIRST, name)
     ran("run", "-q", "--config", f"{name}/config.toml", "--out", "again", "--rounds", "1500")
     ran("run", "-q", "--resume", name, "--rounds", "1500", "--checkpoint-every", "0")
@@ -228,39 +200,21 @@ def test_a_method_that_starts_anew_does_so_at_the_stored_models(enter):
 
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.every_case
-def test_a_run_resumes_twice_and_keeps_its_format(enter, release):
+def test_a_run_resumes_twice_to_the_same_models_and_says_so_the_first_time(enter, release):
     enter(release, "own-file")
-    number = detect_format(tomllib.loads(Path("own-file/config.toml").read_text()))
-    ran("run", "-q", "--config", "own-file/config.toml", "--out", "again", "--rounds", "40")
     at_once = resume_copy("own-file", "40")
-    ran("run", "-q", "--resume", "own-file", "--rounds", "30", "--no-timeline")
-    ran("run", "-q", "--resume", "own-file", "--rounds", "40")
+    assert EARLIER in ran("run", "-q", "--resume", "own-file", "--rounds", "30", "--no-timeline")
+    assert EARLIER not in ran("run", "--resume", "own-file", "--rounds", "40")
     assert models(Path("own-file")) == at_once
-    assert_models("again", at_once, OTHER_PROCESSOR)
-    assert tomllib.loads(Path("own-file/config.toml").read_text())["format"] == number
-
-
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_run_from_stored_settings_keeps_their_format_when_it_resumes_and_repeats(enter, release):
-    name = "own-file"
-    enter(release, name)
-    settings = tomllib.loads(Path(name, "config.toml").read_text())
-    longer = "--rounds", str(settings["rounds"] + 10)
-    ran("run", "-q", "--config", f"{name}/config.toml", "--out", "whole", *longer)
-    ran("run", "-q", "--config", "whole/config.toml", "--out", "repeated")
-    assert tomllib.loads(Path("repeated/config.toml").read_text())["format"] == detect_format(settings)
-    assert models(Path("repeated")) == models(Path("whole"))
-    ran("run", "-q", "--config", f"{name}/config.toml", "--out", "parts")
-    ran("run", "-q", "--resume", "parts", *longer)
-    assert models(Path("parts")) == models(Path("whole"))
-    ran("report", "parts")
 
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_changed_data_are_still_noticed(enter, release):
     enter(release, "own-file")
     Path("sites.csv").write_text(Path("sites.csv").read_text() + "s1,1,1,1\n")
+    before = contents("own-file")
     assert "data or graph are not those of that run" in dmtl("run", "--resume", "own-file").stderr
+    assert contents("own-file") == before
 
 
 @pytest.mark.parametrize("release", [FIRST, "71b63e5"])
@@ -291,6 +245,9 @@ def test_a_finished_run_is_reported_and_its_models_are_used(enter, release):
     error = json.loads(dmtl("report", "--json", "finished").stdout)["runs"][0]["error"]
     assert error == pytest.approx(known(release)["error"], rel=1e-15, abs=0)  # Python 3.12 rounds sums differently.
     ran("watch", "--once", "finished")
+    said = ran("run", "--resume", "finished")
+    assert "finished already" in said
+    assert EARLIER not in said
     ran("predict", "finished", "--data", "sites.csv")
     trained = package.load("finished")
     assert set(trained.tasks) == set(SITES)
@@ -334,33 +291,13 @@ def test_code_that_a_run_of_format_1_names_needs_consent(enter, words):
 
 
 @pytest.mark.parametrize("release", LATER)
-def test_a_study_keeps_its_runs_and_adds_comparable_ones(enter, release):
+def test_a_study_is_reported_and_stays_as_it_is(enter, release):
     enter(release, "study")
-    lines = Path("study/runs.jsonl").read_text().splitlines()
-    Path("study/runs.jsonl").write_text("\n".join(lines[:-1]) + "\n")
-    ran(*STUDY.split(), "--seeds", "2")
-    after = Path("study/runs.jsonl").read_text().splitlines()
-    assert after[:-1] == lines[:-1]
-    was, now = json.loads(lines[-1]), json.loads(after[-1])
-    assert now["key"] == was["key"]
-    assert [row["loss"] for row in now["rows"]] == pytest.approx([row["loss"] for row in was["rows"]])
-
-
-@pytest.mark.parametrize(("number", "stars"), [(4, ["1", "0"]), (5, ["0", "0"])])
-def test_a_stored_study_keeps_the_stars_of_its_format(enter, number, stars):
-    """One method is better at every rank, which satisfies Wilcoxon's test, but its lead differs between two seeds."""
-    enter(LATER[-1], "study")
-    grid = json.loads(Path("study/study.json").read_text())
-    runs = [json.loads(line) for line in Path("study/runs.jsonl").read_text().splitlines()]
-    for run in runs:
-        settings = grid["runs"][run["key"]]
-        for row in run["rows"]:
-            row["test_rmse"] = 1.0 + (settings["algorithm"] != "local") * (0.1 + settings["seed"] + row["rank"] / 100)
-    Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs))
-    Path("study/study.json").write_text(json.dumps({**grid, "format": number}))
-    lines = dmtl("report", "study", "--format", "csv").stdout.splitlines()
-    column = lines[0].split(",").index("best")
-    assert [line.split(",")[column] for line in lines[1:]] == stars
+    stored_runs = Path("study/runs.jsonl").read_bytes()
+    done = dmtl("report", "study", "--format", "csv")
+    assert (done.code, len(done.stdout.splitlines())) == (0, 3)
+    assert dmtl(*STUDY.split(), "--seeds", "3").code
+    assert Path("study/runs.jsonl").read_bytes() == stored_runs
 
 
 @pytest.mark.parametrize("release", LATER)
@@ -400,44 +337,42 @@ def test_stored_runs_resume_when_a_component_gains_settings(enter, monkeypatch, 
             ran("run", "-q", "--resume", folder, "--rounds", rounds)
     assert models(Path("own-file")) == at_once
     assert models(Path("today")) == models(Path("whole"))
-    assert_models("whole", at_once, OTHER_PROCESSOR)
     assert "that run has algorithm" in dmtl("run", "--resume", "today", "--set", "algorithm.one=2").stderr
 
 
 @pytest.mark.parametrize("release", [FIRST, "71b63e5"])
-def test_a_new_default_reaches_new_runs_only(enter, monkeypatch, release):
+def test_a_new_default_reaches_new_runs_and_no_stopped_one(enter, monkeypatch, release):
     enter(release, "own-file")
-    stored = tomllib.loads(Path("own-file/config.toml").read_text())
-    before, plain = hash_config(parse_config(stored)), type(make_from_spec("algorithm", {"name": "laplacian"})).step
+    plain = type(make_from_spec("algorithm", {"name": "laplacian"})).step
 
     def step(self, state, *rest):
         return plain(self, state._replace(x=self.decay * state.x), *rest)
 
     add_setting(monkeypatch, "algorithm", "laplacian", "decay", 0.5, step=step)
     monkeypatch.setitem(SETTINGS[3], "algorithm laplacian", {**SETTINGS[3]["algorithm laplacian"], "decay": 1.0})
-    assert hash_config(parse_config(stored)) == before
     assert hash_config(parse_config({"algorithm": "laplacian"})) != hash_config(
         parse_config({"algorithm": {"name": "laplacian", "decay": 1.0}})
     )
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "again")
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "new", "--set", "algorithm.decay=0.5")
     ran("run", "-q", "--resume", "own-file")
-    for folder in ("again", "own-file"):
-        assert_models(folder, known(release)["runs"]["own-file"])
-    assert not np.allclose(models(Path("new")), models(Path("again")))
+    assert_models("own-file", known(release)["runs"]["own-file"])
+    assert models(Path("new")) == models(Path("again"))
+    assert not np.allclose(models(Path("new")), models(Path("own-file")))
 
 
 def test_the_table_has_every_new_setting_of_a_run_and_only_settings_that_exist(unpacked):
     stored = tomllib.loads((unpacked / "71b63e5/own-file/config.toml").read_text())
-    without_value = {"shift", "features", "time_varying", "compressor", "format", "shared_rows", "planning"}
+    without_value = {"shift", "features", "time_varying", "compressor", "shared_rows", "planning"}
     added = {key for number in SETTINGS if number > 2 for key in SETTINGS[number].get("config", {})}
-    assert added == {*Config.__struct_fields__} - {*stored} - without_value
+    assert added - {*RETIRED["config"]} == {*Config.__struct_fields__} - {*stored} - without_value
     for rows in SETTINGS.values():
         for component, values in rows.items():
             kind, _, name = component.partition(" ")
             if kind != "config":
                 module, _, attribute = BUILTIN[kind][name].partition(":")
-                assert values.keys() <= getattr(import_module(module), attribute).__dataclass_fields__.keys(), component
+                names = {*getattr(import_module(module), attribute).__dataclass_fields__, *RETIRED.get(component, ())}
+                assert values.keys() <= names, component
 
 
 def test_stored_settings_are_told_from_those_written_by_hand(unpacked):
@@ -445,5 +380,5 @@ def test_stored_settings_are_told_from_those_written_by_hand(unpacked):
     assert (detect_format(first), detect_format(second)) == (1, 2)
     assert detect_format({key: value for key, value in first.items() if key not in ("out", "name")}) == 1
     assert detect_format({"algorithm": "mgda", "standardise": True, "rounds": 10, "seed": 1}) == FORMAT
-    assert tomllib.loads(to_toml(parse_config(first)))["format"] == 1
+    assert tomllib.loads(to_toml(parse_config(first)))["format"] == FORMAT
     assert hash_config(parse_config(tomllib.loads(to_toml(parse_config(first))))) == hash_config(parse_config(first))

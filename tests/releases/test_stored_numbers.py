@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import pickle
 import tomllib
-from contextvars import ContextVar
 from pathlib import Path
 
 import numpy as np
@@ -64,7 +63,7 @@ def test_a_newer_file_of_a_run_is_refused(monkeypatch, writer, words):
         if writer == "experiment.config":
             later.setattr("dmtl.results.folder.to_toml", lambda config: to_toml(config).replace(*NEWER_LINE, 1))
         else:
-            later.setattr(f"dmtl.{writer}.declared_format", ContextVar("format", default=FORMAT + 1))
+            later.setattr(f"dmtl.{writer}.FORMAT", FORMAT + 1)
         assert dmtl(*RUN).code == 0
     assert_refused(words)
 

@@ -75,7 +75,7 @@ TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "see
 TRAINING_SETTINGS = ("held_out", "standardise")
 """The settings that change a rank's training data, but not its test rows."""
 _ORDER_DIFFERENCE = "the order of their tasks"
-_READING_RULES = ("by_codes", "guessed", "labelled", "min_count", "min_groups", "named_task", "revised")
+_READING_RULES = ("guessed", "labelled", "min_count", "min_groups", "named_task")
 
 
 def compare_runs(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunReport], list[str]]:
