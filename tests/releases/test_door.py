@@ -22,7 +22,7 @@ from tests.support.archives import unpack
 from tests.support.commands import dmtl
 
 EARLIER = "an earlier release"
-PRIVATE = f"{DRAWN} --algorithm private-coordinate-descent:epsilon=1,updates=20"
+PRIVATE = f"{DRAWN} --algorithm private-coordinate-descent:epsilon=1,updates=20,step_size=0.1"
 
 
 @pytest.fixture(autouse=True)

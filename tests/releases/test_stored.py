@@ -187,8 +187,8 @@ def test_stored_settings_run_under_todays_rules(enter, release):
 @pytest.mark.parametrize("name", ["default-step", "trace-norm"])
 def test_a_run_whose_rule_has_changed_goes_on_to_the_limit_of_todays_method(enter, name):
     enter(FIRST, name)
-    ran("run", "-q", "--config", f"{name}/config.toml", "--out", "again", "--rounds", "1500")
     ran("run", "-q", "--resume", name, "--rounds", "1500", "--checkpoint-every", "0")
+    ran("run", "-q", "--config", f"{name}/config.toml", "--out", "again")  # The file now has the run's own choices.
     np.testing.assert_allclose(models(Path(name)), models(Path("again")), atol=1e-5)
 
 
