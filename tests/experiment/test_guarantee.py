@@ -89,9 +89,10 @@ def test_a_draw_that_can_outvote_the_median_does_so_and_a_run_without_attackers_
     assert not make_plan(**honest, topology="pull:s=4").warnings
 
 
-def test_only_equal_screens_take_undrawn_links_for_missing_messages():
-    sampled = {"screen": "median", "topology": "pull:s=4", "rounds": 30}
-    assert measure_error(**sampled) < measure_error(**sampled, equal_screens=True)
+@pytest.mark.parametrize("equal_screens", [False, True])
+def test_only_equal_screens_take_undrawn_links_for_missing_messages(equal_screens):
+    planned = make_plan(screen="median", topology="pull:s=4", equal_screens=equal_screens)
+    assert planned.node(0).rule.vacancies._follows_draws is not equal_screens
 
 
 def test_no_message_lengthens_the_rounds_of_fednova():

@@ -103,3 +103,13 @@ def test_a_run_without_a_stopping_criterion_resumes_without_one(tmp_path):
     resumed = commands.dmtl("run", "-q", "--resume", str(tmp_path / "run"))
     assert resumed.code == 0, resumed.stderr
     assert tomllib.loads((tmp_path / "run" / "config.toml").read_text())["stop"] == ""
+
+
+def test_stored_settings_lose_retired_records_and_a_new_run_refuses_them():
+    stored = store(make_plan(algorithm="empirical-bayes"))
+    config = parse_config(stored)
+    stored["algorithm"]["hedged"] = False
+    stored["planning"] = stored.get("planning", {}) | {"has_screened_step": True, "may_widen_priors": True}
+    assert parse_config(stored) == config
+    with pytest.raises(dmtl.ConfigError, match="hedged"):
+        make_plan(algorithm="empirical-bayes:hedged=false")
