@@ -229,7 +229,6 @@ def test_the_exit_code_is_4_if_there_is_a_problem(diagnose):
     assert (working.return_value, broken.return_value) == (0, 4)
     assert json.loads(working.output)["problems"] == 0
     report = json.loads(broken.output)
-    assert all(check["cure"] == check["advice"] for check in report["checks"])  # the key of the first release
     assert report["problems"] == 1
     names = [check["name"] for check in report["checks"]]
     assert names[:5] == ["versions", "launcher", "MPI library", "mpirun", "fault tolerance"]

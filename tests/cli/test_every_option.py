@@ -45,7 +45,6 @@ STARTS = {
     "timeline": ["timed"],
     "unpack": ["run", "model 1"],
     "rejoin": ["run --rank 1"],
-    "join": ["run --rank 1"],
     "list": ["", "screens"],
     "show": ["median"],
     "doctor": [""],
@@ -69,7 +68,7 @@ REPLACED = {
 ADDED = {"--from": "--data new.csv", "--topology": "--over screen=average,median"}
 REFUSED = {
     *(("study", flag) for flag in ("--timeline",)),
-    *((name, flag) for name in ("rejoin", "join") for flag in VALUES[name]),  # No job is running.
+    *(("rejoin", flag) for flag in VALUES["rejoin"]),  # No job is running.
 }
 """The options whose first value is refused, besides those that the help does not show."""
 

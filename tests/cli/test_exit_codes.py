@@ -26,7 +26,6 @@ EXAMPLES = (
     ("fit nowhere.csv --target y --task site", 2, "'nowhere.csv'"),
     ("summary nowhere", 5, "Give the folder of a run"),
     ("export nowhere --out model.onnx", 5, "Give the folder of a run"),
-    ("join first --rank 0", 4, "no neighbour of rank 0 can be reached"),
     ("rejoin first --rank 0", 4, "no neighbour of rank 0 can be reached"),
     ("fetch nothing", 2, "unknown downloadable data set 'nothing'"),
     ("list nothing", 2, "unknown kind 'nothing'"),

@@ -63,8 +63,7 @@ def test_a_help_text_fits(command, monkeypatch):
 
 
 def test_the_help_has_all_commands():
-    assert sorted(name for group in GROUPS.values() for name in group) == sorted(set(cli.commands) - {"join"})
-    assert cli.commands["join"] is cli.commands["rejoin"]  # its former name
+    assert sorted(name for group in GROUPS.values() for name in group) == sorted(cli.commands)
 
 
 @pytest.mark.parametrize(

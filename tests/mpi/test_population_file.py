@@ -50,7 +50,7 @@ def test_ranks_share_one_file_of_the_population(shared_job, tmp_path):
     shared_job(3, run_as_if_large, *run, f"--out={job}")
     assert dmtl(*run, f"--out={tmp_path / 'one'}").code == 0
     assert read_config(job)["algorithm"]["flooding"] == "processes"
-    assert "mixed-model:flooding=ranks" in dmtl("join", str(job), "--rank", "1").stderr
+    assert "mixed-model:flooding=ranks" in dmtl("rejoin", str(job), "--rank", "1").stderr
     (file,) = job.glob("population-*")
     assert not any(b"population.effects" in archive.read_bytes() for archive in job.glob("*.tar"))
     assert str(load(job).summary()) == str(load(tmp_path / "one").summary())

@@ -28,7 +28,7 @@ def kill_and_join(process: subprocess.Popen[str], gate: Gate, out: Path, victim:
     wait_for_round(process, out, range(5), 100)
     send(out, signal.SIGKILL, victim)
     wait_until(lambda: any(has_event(out, rank, "lost") for rank in range(5)), process)
-    again = dmtl("join", str(out), "--rank", str(victim))
+    again = dmtl("rejoin", str(out), "--rank", str(victim))
     wait_until(lambda: has_event(out, victim, "joined"), again, process)
     gate.open()
     _, printed = again.communicate(timeout=TIMEOUT)
@@ -79,7 +79,7 @@ def test_a_new_rank_joins_a_running_job(mpirun, ulfm, gate, tmp_path):
     out = tmp_path / "out"
     process = mpirun(4, *DATA, *RUN, "--join", "4@any", "--out", str(out), launcher=ulfm, wait=False)
     wait_for_round(process, out, range(4), 100)
-    joined = dmtl("join", str(out), "--rank", "4")
+    joined = dmtl("rejoin", str(out), "--rank", "4")
     wait_until(lambda: has_event(out, 4, "joined"), joined, process)
     gate.open()
     _, printed = joined.communicate(timeout=TIMEOUT)

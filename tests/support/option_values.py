@@ -209,7 +209,6 @@ VALUES = {
     "timeline": {"--out": ("timeline.json",)},
     "unpack": {"--out": ("files",)},
     "rejoin": _REJOIN,
-    "join": _REJOIN,
     "list": {"--all": FLAG, "--json": FLAG},
     "show": {"--kind": ("screen",)},
     "doctor": {"--json": FLAG},
