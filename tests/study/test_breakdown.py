@@ -44,7 +44,7 @@ def make_sweep(find_error, counts=(0, 2, 6), screens=("a", "b"), metric="test_rm
 
 
 def tabulate(sweep, **layout):
-    return make_table(*sweep, Layout((), **layout), 20)
+    return make_table(*sweep, Layout((), **layout))
 
 
 def ruin_rank_9(screen, count, rank):
@@ -123,11 +123,6 @@ def test_different_goals_are_no_common_goal():
     grid, results = make_sweep(ruin_rank_9, counts=(0,), metric="rounds")
     results = [run._replace(setup={"stop": f"gap={ord(run.settings['screen'])}"}) for run in results]
     assert not tabulate((grid, results), metric="rounds").cells[("a",), "0"].best
-
-
-def test_costs_get_no_star_by_the_test_of_an_early_format():
-    table = make_table(*make_sweep(ruin_rank_9, counts=(0,), metric="bytes"), Layout((), metric="bytes"), 4)
-    assert not table.cells[("a",), "0"].best
 
 
 def test_counts_that_do_not_fit_become_rows():

@@ -107,7 +107,7 @@ def test_a_copy_of_a_component_has_the_disagreement_of_the_original_and_is_not_r
     assert not Path("imported").exists()
 
 
-def test_a_study_that_has_not_recorded_the_disagreement_names_the_way_out():
+def test_a_study_that_has_not_recorded_the_disagreement_runs_no_code_for_it():
     Path("mine.py").write_text(OWN_CODE)
     call("study", "--over=screen=mine.py:middle", *OPTIONS)
     for path in Path("study/curves").iterdir():
@@ -115,6 +115,6 @@ def test_a_study_that_has_not_recorded_the_disagreement_names_the_way_out():
         course["curves"].pop("disagreement", None)
         path.write_text(json.dumps(course))
     refusal = dmtl("report", "study", "--metric=disagreement").stderr
-    assert "repeat the study with another --out" in " ".join(refusal.split())
+    assert "a report runs no code" in " ".join(refusal.split())
     call("study", "--over=screen=mine.py:middle", *OPTIONS, "--out=again")
     call("report", "again", "--metric=disagreement", "--figure=curves.svg")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import warnings
-from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -20,12 +19,6 @@ def test_a_study_marks_the_same_cells_however_rarely_it_evaluates():
     dense, sparse = (run_study({"lr": [0.02]}, every=every, **SHORT) for every in (1, 12))
     assert "(u)" in sparse.table()
     assert sparse.summary().equals(dense.summary())
-
-
-def test_a_continued_study_repeats_the_runs_that_were_stored_without_a_verdict(tmp_path):
-    with patch("dmtl.experiment._planner.evaluations.shorten_interval", return_value=0):
-        assert "(u)" not in run_study({"lr": [0.02]}, every=12, out=tmp_path, **SHORT).table()
-    assert "(u)" in run_study({"lr": [0.02]}, every=12, out=tmp_path, **SHORT).table()
 
 
 @pytest.mark.parametrize(("every", "words"), [(9, "not judged, which needs --eval-every 8"), (8, "not converged")])

@@ -24,13 +24,10 @@ def test_the_online_error_stands_beside_that_of_the_streamed_baseline():
     assert f"Online error (MSE): auto {format_number(cell['online_error'])} (alone " in study.table()
 
 
-@pytest.mark.parametrize(
-    ("format_version", "options", "is_best"),
-    [(14, {}, True), (13, {}, False), (14, {"features": "rbf:count=1200"}, False)],
-)
-def test_stored_studies_and_wide_streams_keep_the_steps_of_their_method(format_version, options, is_best):
+@pytest.mark.parametrize(("options", "is_best"), [({}, True), ({"features": "rbf:count=1200"}, False)])
+def test_wide_streams_keep_the_steps_of_their_method(options, is_best):
     study = _build_study({"screen": ["average"]}, 1, STREAM | options | {"algorithm": "diffusion:step_size=0.01"})
-    grid = plan_study(study, format_version, _read_options).grid
+    grid = plan_study(study, _read_options).grid
     (key,) = grid.references.values()
     assert grid.settings[key]["algorithm"] == {"name": "local"} | ({"best": True} if is_best else {"step_size": 0.01})
 

@@ -10,7 +10,7 @@ from dmtl.cli._docstrings import read_page
 from dmtl.cli.show import KNOWLEDGE, read_knowledge
 from dmtl.cli.study import parse_study
 from dmtl.experiment.registry import list_component_names
-from dmtl.study import _suite, runs
+from dmtl.study import runs
 from dmtl.study._suite import FORGERIES, STANDARD_ATTACKS, find_identical_attacks
 from dmtl.study.grid import name_setting
 from tests.support.commands import dmtl
@@ -151,16 +151,10 @@ def test_attacks_are_called_identical_if_they_give_the_same_models(method):
         assert first_attacks.setdefault(models.tobytes(), attack) == repeats.get(attack, attack)
 
 
-def test_a_continued_study_gains_large_noise_which_exposes_a_small_budget(tmp_path, monkeypatch):
+def test_large_noise_exposes_a_small_budget(tmp_path):
     settings = SMALL | {"out": tmp_path, "seeds": 1, "jobs": 1, "byzantine": 2, "screen": "trimmed-mean:b=1"}
     command = ["study", "--over=attack=standard", *(f"--{name}={value}" for name, value in settings.items())]
-    with monkeypatch.context() as patch:
-        patch.setattr(_suite, "STANDARD_ATTACKS", STANDARD_ATTACKS[:12])
-        dmtl(*command)
-    continued = dmtl(*command)
-    assert "has grown by gaussian:sigma=100, rewind:reach=0.5" in continued.stderr
-    assert "(gaussian:sigma=100)" in continued.stdout
-    assert "has grown" not in dmtl(*command).stderr
+    assert "(gaussian:sigma=100)" in dmtl(*command).stdout
 
 
 def test_the_suite_harms_a_neural_network_from_inside_its_screen():
