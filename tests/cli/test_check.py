@@ -317,8 +317,7 @@ def test_without_mpirun_a_run_has_no_fault_tolerance(monkeypatch):
 def test_the_table_has_all_sections():
     text = output("check", *OPTIONS, "--screen", "median", "--byzantine", "1", "--attack", "nan")
     titles = [line for line in text.splitlines() if line and not line.startswith(" ")]
-    former = ["screen against liars", "memory of a rank (estimate, without Python and its libraries)"]
-    assert [*titles, *former] == list(report("--screen", "median", "--byzantine", "1", "--attack", "nan"))
+    assert titles == list(report("--screen", "median", "--byzantine", "1", "--attack", "nan"))
     assert len(titles) == 12
 
 

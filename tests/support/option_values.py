@@ -244,7 +244,7 @@ VALUES = {
         "--workdir": (f"parts {_OTHER_HOST}",),
         "--python": (f"{{python}} {_OTHER_HOST}",),
     },
-    "slurm": _BATCH | {"--qos": ("normal",), "--venv": ("environment",), "--checkpoint-every": ("10",)},
+    "slurm": _BATCH | {"--qos": ("normal",)},
     "pbs": _BATCH,
     "lsf": _BATCH,
 }
