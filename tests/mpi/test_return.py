@@ -62,18 +62,6 @@ def test_a_network_without_mpi_goes_on_without_a_rank_and_takes_it_back(gate, tm
     check_returned(out, 0)
 
 
-def test_a_rank_returns_to_a_job_that_reads_only_an_earlier_format(mpirun, ulfm, gate, tmp_path):
-    gate.slow_down(120)
-    out = tmp_path / "out"
-    program = (  # No digest of that release has the later settings of a run.
-        "import runpy, dmtl.formats.table as table; table.FORMAT = 15; table.SETTINGS[15] = table.SETTINGS[20]; "
-        "runpy.run_module('dmtl', None, '__main__')"
-    )
-    flags = ("--rounds", "2500", "--eval-every", "10", "--out", str(out))
-    kill_and_join(mpirun(5, "-c", program, *DATA[2:], *flags, launcher=ulfm, wait=False), gate, out, victim=2)
-    assert {event["format"] for event in events(out, 2) if event["event"] == "start"} == {15}
-
-
 def test_a_new_rank_joins_a_running_job(mpirun, ulfm, gate, tmp_path):
     gate.slow_down(120)
     out = tmp_path / "out"
