@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from dmtl.formats.studies import migrate_study_run
 from dmtl.results.report.reader import read_run
 from dmtl.study import _mpi_run
 from dmtl.study._results import _collect_honest_metrics
@@ -28,4 +29,5 @@ def test_the_job_of_an_attacked_run_computes_no_twin(monkeypatch):
 
 def test_a_stored_date_is_no_metric_but_a_time_that_a_method_reports_is():
     rows = [{"rank": rank, "byzantine": False, "seconds": 2.0, "time": time} for rank, time in enumerate([1.8e9, 3.0])]
-    assert _collect_honest_metrics(Done("key", rows)) == {0: {"seconds": 2.0}, 1: {"seconds": 2.0, "time": 3.0}}
+    run = Done(**migrate_study_run({"key": "key", "rows": rows}))
+    assert _collect_honest_metrics(run) == {0: {"seconds": 2.0}, 1: {"seconds": 2.0, "time": 3.0}}

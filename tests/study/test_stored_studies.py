@@ -108,6 +108,12 @@ def test_other_commands_leave_the_runs_of_another_release_alone(command, name, m
     assert read_files(folder) == files
 
 
+@pytest.mark.parametrize("is_earlier", [False, True])
+def test_a_study_says_that_settings_of_an_earlier_format_run_under_todays_rules(is_earlier):
+    Path("run.toml").write_text("format = 19\n" if is_earlier else "test = 0.5\n")
+    assert call(f"{GRAPHS} --config run.toml").count("an earlier release") == is_earlier
+
+
 def test_a_study_that_scored_all_honest_ranks_keeps_its_means():
     call(f"{STUDY} {ATTACKERS['varied']} --out study")
     grid = json.loads(Path("study/study.json").read_text())
