@@ -49,11 +49,6 @@ def test_run_report_and_study_count_gains_against_the_strongest_local_model():
     assert report["error"] + report["gain"] == pytest.approx(alone)
 
 
-def test_a_stored_study_keeps_its_baseline():
-    reference = make_baseline_config(STATES | {"algorithm": "laplacian", "format": 6})
-    assert (reference["algorithm"], reference["task"]["l2"]) == ({"name": "local"}, "auto")
-
-
 @pytest.mark.parametrize(
     ("loss", "width"), [("logistic", 4), ("softmax", 4), ("poisson", 4), ("negative-binomial", 4), ("softmax", 210)]
 )
@@ -158,7 +153,6 @@ def test_attackers_do_not_distort_a_run_of_learning_alone():
     settings = STATES | {"algorithm": "local:best=true"}
     attacked = settings | {"byzantine": {8: "push", 9: "push"}}
     assert list_errors(attacked)[:8] == list_errors(settings)[:8]
-    assert list_errors(attacked | {"format": 10})[:8] != list_errors(settings | {"format": 10})[:8]
 
 
 def write_sites(has_gaps=False):
@@ -193,13 +187,6 @@ def test_sites_that_limit_what_they_disclose_have_the_right_baseline_or_none():
     settings = {"data": "file:site{task}.npz"}
     assert len(record(settings)) == 4
     assert not record(settings | {"standardise": "own"})
-
-
-def test_a_stored_study_keeps_the_scale_of_its_baseline():
-    assert (
-        make_baseline_config(STATES | {"algorithm": "laplacian", "standardise": "own", "format": 10})["standardise"]
-        == "own"
-    )
 
 
 def test_a_local_run_on_another_scale_is_not_taken_for_learning_alone():

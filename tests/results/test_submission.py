@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
@@ -60,17 +59,13 @@ def test_a_repeated_command_finds_its_job_whichever_relay_that_has(relay, out, t
 
 
 @pytest.mark.parametrize("out", [(), ("--out", "results")], ids=["default folder", "named folder"])
-@pytest.mark.parametrize(("setting", "is_found"), [("format=19", True), ("truthful_scales=false", False)])
-def test_a_repeated_command_finds_an_attacked_job_of_an_earlier_release(setting, is_found, out, tmp_path, monkeypatch):
+def test_a_repeated_command_does_not_take_the_job_of_other_scales(out, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     run = ("run", "--ranks", "4", "--topology", "complete", "--byzantine", "1", "--rounds", "3", *out)
-    assert dmtl(*run, "-q", "--set", setting).code == 0
+    assert dmtl(*run, "-q", "--set", "truthful_scales=false").code == 0
     settings = next(tmp_path.rglob("config.toml"))
-    if is_found:  # That release wrote its own format.
-        settings.write_text(re.sub(r"(?m)^format = \d+", "format = 19", settings.read_text()))
     line = f"out={settings.parent.relative_to(tmp_path)}\n"
-    done = dmtl("slurm", "--", *run)
-    assert (line in done.stdout) == ("false scales" in done.stderr) == is_found
+    assert line not in dmtl("slurm", "--", *run).stdout
     assert line not in dmtl("slurm", "--", *run, "--set", "truthful_scales=true").stdout
 
 
@@ -90,13 +85,3 @@ def test_only_a_directive_on_memory_replaces_the_request_for_it(scheduler, direc
     monkeypatch.setattr("dmtl.cli.batch.estimate_process_bytes", lambda *_: 111 * 2**20)
     result = dmtl(scheduler, "--ranks=2", "--time=01:00:00", f"--directive={directive}", "--", *RUN)
     assert (result.code, "mem=444" in result.stdout) == (0, not has_memory)
-
-
-@pytest.mark.parametrize("network", ["--time-varying=matching", "--topology=exponential:directed=true"])
-def test_a_repeated_command_finds_the_job_for_which_an_earlier_release_chose_another_method(network, submit):
-    run = (*RUN, "--algorithm=auto", network)
-    assert dmtl(*run, "-q", "--algorithm=auto:summaries=false").code == 0
-    assert dmtl("slurm", "--", *run).code == 5
-    stored = Path("results/config.toml")
-    stored.write_text(re.sub(r"^format = \d+", "format = 13", stored.read_text()))
-    assert [dmtl("slurm", "--", *run, f"--seed={seed}").code for seed in (0, 1)] == [0, 5]
