@@ -26,7 +26,7 @@ from typing import NamedTuple
 import msgspec
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.text import escape_controls
+from dmtl._inputs.text import escape_controls, quote_names
 from dmtl.data._disclosure import SharedError
 from dmtl.data.sparse import is_sparse
 from dmtl.data.tables._categories import (
@@ -39,7 +39,7 @@ from dmtl.data.tables._categories import (
 )
 from dmtl.data.tables._labels.agreement import Declarations, find_labelled_columns, make_declarations, merge_codebooks
 from dmtl.data.tables._marks import add_decimal_marks, assign_marks, collect_proven_marks, merge_marks_by_separator
-from dmtl.data.tables._notes import describe_lists, describe_schema, quote_names
+from dmtl.data.tables._notes import describe_lists, describe_schema
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables._vectors import spread_lists
 from dmtl.data.tables.columns import Seen, count_cells, normalise_category
