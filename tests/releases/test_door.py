@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import pickle
+import sys
 import tomllib
 from pathlib import Path
 
@@ -214,22 +215,27 @@ def test_a_setting_that_format_1_named_otherwise_is_taken_from_its_file():
     assert parse_config(stored | {"screen": [{"name": "balance", "horizon": 5}]}).screen[0]["stop"] == 5
 
 
-def test_each_component_that_the_last_release_has_pickled_gets_its_own_values():
-    """A component whose settings change needs a row in ``LAYOUTS`` of dmtl/formats/pickles.py."""
-    for key, text in json.loads((Path(__file__).parent / "layouts.json").read_text()).items():
-        component = object.__new__(find_component(*key.rsplit(" ", 1)))
-        component.__setstate__(names := text.split())  # Each setting has its own name as its value.
-        for field in dataclasses.fields(component):
-            assert getattr(component, field.name) == (field.name if field.name in names else field.default), key
+def test_each_component_that_a_release_has_pickled_gets_its_own_values():
+    """A component that loses a setting needs a row in ``LAYOUTS`` of dmtl/formats/pickles.py."""
+    for key, layouts in json.loads((Path(__file__).parent / "layouts.json").read_text()).items():
+        for names in (
+            layout.replace("horizon", "stop").split() if "screen" in key else layout.split() for layout in layouts
+        ):
+            component = object.__new__(find_component(*key.rsplit(" ", 1)))
+            component.__setstate__(names)  # Each setting has its own name as its value.
+            for field in dataclasses.fields(component) if names else ():
+                assert getattr(component, field.name) == (field.name if field.name in names else field.default), key
 
 
-@pytest.mark.parametrize("change", [-1, 1])
-def test_a_pickled_component_of_another_length_is_refused(monkeypatch, change):
-    laplacian = find_component("algorithm", "laplacian")
+@pytest.mark.skipif(sys.version_info < (3, 11, 4), reason="dataclasses replaces __setstate__")
+def test_a_pickled_component_names_its_settings_and_one_with_too_many_values_is_refused(monkeypatch):
+    method = find_component("algorithm", "median-pull")(related=True)
+    assert b"related" in pickle.dumps(method)
+    assert pickle.loads(pickle.dumps(method)) == method
     with monkeypatch.context() as other:
-        other.setattr(laplacian, "__getstate__", lambda self: [0] * (len(dataclasses.fields(self)) + change))
-        content = pickle.dumps(laplacian())
-    with pytest.raises(package.ResultsError, match="settings of Laplacian"):
+        other.setattr(type(method), "__getstate__", lambda self: [0] * 20)
+        content = pickle.dumps(method)
+    with pytest.raises(package.ResultsError, match="settings of MedianPull"):
         pickle.loads(content)
 
 
