@@ -245,3 +245,20 @@ def test_a_long_run_of_empirical_bayes_renews_its_wider_fits_only_once_in_each_l
     losses = dmtl.simulate("complete", tasks, "empirical-bayes", rounds=130, every=1).history["test_loss"][:, 0]
     assert len(calls) == 2 * 3
     assert (np.flatnonzero(np.diff(losses[55:])) + 56).tolist() == [60, 85, 120]
+
+
+@pytest.mark.parametrize("jitter", [0.0, 0.05])
+def test_copies_of_rows_do_not_widen_a_right_prior(jitter):
+    rows = draw_task(40, spread=1.0)
+    rows = Observations("categorical", *(np.repeat(field, 3, axis=0) for field in rows[1:5]))
+    rows.x[:, :-1] += jitter * np.random.default_rng(2).normal(size=(120, FEATURES))
+    assert fit_wider_priors(rows, MEAN / 3, VARIANCES + 0.3)[0] < 0.2
+
+
+def test_folds_are_even_and_keep_copies_together_in_any_units():
+    rows = draw_task(60)
+    order = np.random.default_rng(0).permutation(120) % 60
+    x = rows.x[:, :-1] * np.geomspace(1e-6, 1e6, FEATURES)
+    folds = scaled_classifier._assign_folds(x[order], rows.y[order])
+    assert all(len(set(folds[order == row])) == 1 for row in range(60))
+    assert np.bincount(folds).tolist() == [24] * 5
