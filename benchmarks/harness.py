@@ -88,7 +88,8 @@ def averaging(comm: Any, graph: str, start: Vec) -> Node:
 
 def planned(settings: Mapping[str, Any]) -> tuple[dmtl.Plan, list[Node]]:
     """Return the run of these settings, which are those of a configuration file, and the nodes of all its ranks."""
-    plan = dmtl.plan(dmtl.load({"rounds": 100, **settings}))  # a number, or nodes would end by themselves
+    defaults = {"algorithm": "diffusion", "topology": "ring", "rounds": 100}  # Without rounds, nodes end by themselves.
+    plan = dmtl.plan(dmtl.load({**defaults, **settings}))
     return plan, [plan.node(rank) for rank in range(plan.topology.size)]
 
 

@@ -68,7 +68,7 @@ def measure_error(data: str, classes: int, run: str, seed: int, settings: dict[s
     job = {"data": data, "ranks": 10, "partition": "dirichlet" if classes else "iid", "test_set": "common"}
     if run == "mini-batches":
         job["loss"] = {0: "least-squares", 2: "logistic"}.get(classes, "softmax") + ":batch=16"
-    job |= {"rounds": 100, "seed": seed, "every": 10**6, "twin": False, "baseline": False}
+    job |= {"algorithm": "diffusion", "rounds": 100, "seed": seed, "every": 10**6, "twin": False, "baseline": False}
     result = dmtl.simulate("small-world:k=6", **job, **RUNS[run], **settings)
     errors = result.history[{0: "test_rmse", 2: "test_loss"}.get(classes, "test_error")][-1]
     return float(errors[~result.summary()["byzantine"].to_numpy(bool)].mean())

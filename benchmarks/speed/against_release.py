@@ -26,7 +26,7 @@ JOBS = {
     "attacked gossip on School, one process": (1, f"--data school --test 0.8 --topology random-regular:d=6 {ATTACK}"),
     "gossip with a learnt strength, two ranks": (
         2,
-        "--data synthetic --algorithm laplacian:strength=auto --rounds 3000 --eval-every 1000",
+        "--data synthetic --algorithm laplacian:strength=auto --topology ring --rounds 3000 --eval-every 1000",
     ),
     "diffusion, two ranks": (2, "--data synthetic --algorithm diffusion --rounds 20000 --eval-every 2000"),
     "the same with 100,000 parameters": (

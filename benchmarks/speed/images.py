@@ -81,6 +81,7 @@ def run_dmtl(given: argparse.Namespace) -> dict[str, float]:
     Runner._evaluate = timed
     with tempfile.TemporaryDirectory() as folder:
         sys.argv = ["dmtl", "run", "--loss=cnn", "--no-twin", "--no-baseline", "--quiet", f"--out={folder}/run"]
+        sys.argv += ["--algorithm=diffusion", "--topology=ring"]
         sys.argv += [f"--{key.replace('_', '-')}={vars(given)[key]}" for key in ("data", "ranks", "rounds", "test_set")]
         try:
             main()

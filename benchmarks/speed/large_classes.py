@@ -26,7 +26,7 @@ TASKS = 2
 GROUP_ROWS = 20_000
 METHODS = ("auto", "empirical-bayes", "laplacian:strength=auto")
 FLOOR = Path(__file__).resolve().with_name("large_classes_floor.py")
-JOB = "-m dmtl run --data rows.parquet --target y --task site --quiet --out run --overwrite"
+JOB = "-m dmtl run --data rows.parquet --target y --task site --topology ring --quiet --out run --overwrite"
 
 
 def write_table(path: Path, rows: int, classes: int) -> None:

@@ -33,8 +33,8 @@ from benchmarks import harness
 BYZFL = harness.ROOT / "build/byzfl"
 PROBE = str(Path(__file__).with_name("whole_study_probe.py"))
 RIVAL = str(Path(__file__).with_name("whole_study_rival.py"))
-FULL = "--data mnist.npz --loss mlp:hidden=100,batch=32 --lr 0.1"
-THIRD = "--data third.npz --loss mlp:hidden=33,batch=32 --lr 0.1"
+FULL = "--data mnist.npz --loss mlp:hidden=100,batch=32 --algorithm diffusion --lr 0.1"
+THIRD = "--data third.npz --loss mlp:hidden=33,batch=32 --algorithm diffusion --lr 0.1"
 RANKS = "--ranks 10 --byzantine 2"
 SUITE = f"{RANKS} --rounds 100 --over attack=standard --over topology=complete,random-regular:d=6 --seeds 1 --jobs 1"
 ARRAY = f"study {FULL} {SUITE} --over screen=trimmed-mean,auto,median,krum,faba"

@@ -53,20 +53,6 @@ __all__ = ["MultiTaskClassifier", "MultiTaskRegressor"]
 
 SINGLE_TASK_NAME = "all"
 """The name of the single task, if no tasks are given."""
-
-
-def _copy_string(text: str) -> str:
-    """Return an equal string with a new identity. Equal string literals may be the same object."""
-    return "".join(list(text))
-
-
-_DEFAULT_ALGORITHM = _copy_string("laplacian")
-"""``is`` distinguishes this default from the user's choice of the same method, also after ``clone``. scikit-learn
-allows no sentinel class as a default."""
-_DEFAULT_WARNING = (
-    "algorithm was left to its default, 'laplacian', which pulls neighbouring tasks together with a fixed strength; "
-    "you probably mean algorithm='auto' or dmtl.fit. Name 'laplacian' to keep it without this warning."
-)
 _WORKER_WARNING = (
     "this fit runs in a worker process of an MPI rank, which has no neighbours, so its single task learns alone, and "
     "its scores are not those of the given algorithm. Give n_jobs=1."
@@ -85,10 +71,10 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
 
     def __init__(
         self,
-        algorithm: Any = _DEFAULT_ALGORITHM,
+        algorithm: Any = None,
         *,
-        topology: Any = "ring",
-        screen: Any = "average",
+        topology: Any = None,
+        screen: Any = None,
         loss: Any = None,
         tune: str = "",
         rounds: int = 0,
@@ -203,9 +189,6 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         self.notes_ = tuple(map(str, (*plan.pool.notes, *plan.notes)))
         if plan.topology.size == 1:
             self.notes_ += (_SINGLE_TASK_NOTE,)
-        is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in merge_options(self.settings or {})
-        if is_default and plan.several_tasks:
-            issue_warnings([_DEFAULT_WARNING])
         convergence_warning = outcome.unconverged or _describe_too_few_rounds(plan, outcome)
         outcome._replace(unconverged=convergence_warning).warn(ConvergenceWarning)
 
@@ -299,12 +282,13 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
 
     Parameters
     ----------
-    algorithm : str or Method, default="laplacian"
-        The multi-task method, as an object or as on the command line. ``"auto"`` learns how related the tasks are,
-        and is the best first choice. ``fit`` warns if there are several tasks and this is left to the default.
-    topology : str, networkx.Graph or GraphGenerator, default="ring"
+    algorithm : str or Method, optional
+        The multi-task method, as an object or as on the command line. By default dmtl chooses a defended one that
+        learns how related the tasks are. With ``"auto"``, tasks may also share summaries of their rows.
+    topology : str, networkx.Graph or GraphGenerator, optional
         The graph along which tasks exchange messages. The nodes of a networkx graph may be the names of the tasks.
-    screen : str or Screen, default="average"
+        By default each of n tasks has 2 ceil(log2 n) random neighbours, or all other tasks.
+    screen : str or Screen, optional
         The rule that aggregates the neighbours' messages, such as ``"median"`` against Byzantine ranks.
     loss : str or TaskSettings, optional
         The loss, such as ``"poisson"`` or ``"mlp"``. The default is least squares.
@@ -339,7 +323,7 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
     network_ : Trained
         The models of all tasks.
     notes_ : tuple of str
-        How the columns were read, and the choices that ``"auto"`` has made.
+        How the columns were read, and the choices that dmtl has made.
     best_params_ : dict
         The values that `tune` has chosen, such as ``{"strength": "20%", "l2": 0.01}``; empty without it. Where ranks
         choose for themselves, it is the choice of the first rank.
@@ -464,12 +448,13 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
 
     Parameters
     ----------
-    algorithm : str or Method, default="laplacian"
-        The multi-task method, as an object or as on the command line. ``"auto"`` learns how related the tasks are,
-        and is the best first choice. ``fit`` warns if there are several tasks and this is left to the default.
-    topology : str, networkx.Graph or GraphGenerator, default="ring"
+    algorithm : str or Method, optional
+        The multi-task method, as an object or as on the command line. By default dmtl chooses a defended one that
+        learns how related the tasks are. With ``"auto"``, tasks may also share summaries of their rows.
+    topology : str, networkx.Graph or GraphGenerator, optional
         The graph along which tasks exchange messages. The nodes of a networkx graph may be the names of the tasks.
-    screen : str or Screen, default="average"
+        By default each of n tasks has 2 ceil(log2 n) random neighbours, or all other tasks.
+    screen : str or Screen, optional
         The rule that aggregates the neighbours' messages, such as ``"median"`` against Byzantine ranks.
     loss : str or TaskSettings, optional
         The loss, such as ``"hinge"`` or ``"mlp"``. The default is logistic for two classes and softmax for more.
@@ -506,7 +491,7 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
     network_ : Trained
         The models of all tasks.
     notes_ : tuple of str
-        How the columns were read, and the choices that ``"auto"`` has made.
+        How the columns were read, and the choices that dmtl has made.
     best_params_ : dict
         The values that `tune` has chosen, such as ``{"strength": "20%", "l2": 0.01}``; empty without it. Where ranks
         choose for themselves, it is the choice of the first rank.

@@ -51,18 +51,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Result", "simulate"]
 
-_DEFAULTS = {"screen": "average", "weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
+_DEFAULTS = {"weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
 """The default arguments of ``simulate``. A setting with such a value counts as unstated, so the planner may choose it.
 """
 _TASK_OPTIONS = ("twin", "truthful_scales", "equal_screens")
 """The options of ``dmtl run`` that ``simulate`` also takes with arrays and task objects."""
-
-
-class _DefaultName(str):
-    """A default that can be told from the same name given by the caller."""
-
-
-_AVERAGE = _DefaultName("average")
 
 
 @dataclass(frozen=True, repr=False)
@@ -218,11 +211,11 @@ class Result:
 
 
 def simulate(
-    graph: nx.Graph | nx.DiGraph | GraphGenerator | ArrayLike | str,
+    graph: nx.Graph | nx.DiGraph | GraphGenerator | ArrayLike | str | None = None,
     tasks: Any = None,
     algorithm: Method | str | None = None,
     *,
-    screen: Screen | Callable[..., Any] | str = _AVERAGE,
+    screen: Screen | Callable[..., Any] | str | None = None,
     byzantine: Mapping[Any, Attack | Callable[..., Any] | str] | Iterable[Any] | float | str | None = None,
     attack: Attack | Callable[..., Any] | str | None = None,
     rounds: int = 0,
@@ -253,18 +246,18 @@ def simulate(
 
     Parameters
     ----------
-    graph : networkx.Graph, networkx.DiGraph, GraphGenerator, adjacency matrix or str
+    graph : networkx.Graph, networkx.DiGraph, GraphGenerator, adjacency matrix or str, optional
         The communication graph, with one vertex for each task. A string names a topology, as ``"ring"`` or
-        ``"torus:2x4"``.
+        ``"torus:2x4"``. By default each of n ranks has 2 ceil(log2 n) random neighbours, or all other ranks.
     tasks : sequence or str, optional
         The task of each rank. Arrays ``(X, y)`` or ``(X, y, X_test, y_test)`` are standardised as by ``dmtl run``. A
         `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``, is taken as it is. Beside `data`, it
         chooses among the tasks of the data, by positions such as ``"0-9"`` or by a list of names; by default all.
     algorithm : Method or str, optional
-        The learning method. As for ``dmtl run``, the default is ``"diffusion"``, which trains one model for all tasks.
-    screen : Screen, callable or str, default="average"
-        The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
-        On a stream, ``"auto"`` takes the median unless a screen is given.
+        The learning method. By default dmtl chooses a defended one that suits the tasks, as for ``dmtl run``.
+    screen : Screen, callable or str, optional
+        The rule that aggregates the neighbours' messages. By default a method that you name takes their plain average,
+        which is no defence against Byzantine ranks. On a stream, ``"auto"`` takes the median unless a screen is given.
     byzantine : mapping of int to Attack or str, iterable of int, int, float or str, optional
         The Byzantine ranks: a mapping from ranks to their attacks, a list of ranks, or a number or share of ranks to
         draw at random, such as ``2``, ``0.2`` or ``"20%"``. ``"20%@hubs"`` takes those with the most neighbours, and
@@ -378,15 +371,12 @@ def simulate(
     >>> result.models[:, 0].round()
     array([5., 5., 5., 5., 5.])
     """
-    if algorithm is None:
-        log_inferences(["the default method trains one model for all tasks; algorithm='auto' gives each its own."])
     if data is None and is_data(tasks):
         data = tasks
         tasks = None
+    components = {"topology": graph, "algorithm": algorithm, "screen": screen}
     settings: dict[str, Any] = {
-        "topology": graph,
-        **({} if algorithm is None else {"algorithm": algorithm}),
-        "screen": "average" if screen is _AVERAGE else screen,
+        **{key: component for key, component in components.items() if component is not None},
         "byzantine": byzantine,
         "attack": attack,
         "weights": weights,
@@ -407,8 +397,6 @@ def simulate(
         # The planner must know which settings the caller has not stated.
         arguments = {key: value for key, value in settings.items() if not _is_default(key, value)}
         arguments |= {"task": loss, "test": test, "target": target, "task_column": task}
-        if options.get("stream") and screen is not _AVERAGE:  # 'auto' replaces only an unstated average.
-            arguments["screen"] = screen
         return _simulate_data(build_experiment_settings(data, tasks, arguments, options), curves)
     if tasks is None:
         raise ConfigError("simulate has no rows. Give data='produc', a data frame, or tasks=[(X0, y0), (X1, y1), ...].")

@@ -45,6 +45,9 @@ def list_studies() -> None:
 
 def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, as_markdown: bool) -> None:
     """Compute the runs that the folder does not have yet, and print the authors' numbers beside ours."""
+    if name.lower() == "li2020":
+        name = "localisation"
+        print_notice(f"'li2020' runs as {name!r}. That paper's other studies are 'har' and 'two-domains'.")
     study = find_study(name)
     folder = Path(out) if out else choose_open_folder(Path("runs", name))
     check_open(folder)

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.kinds import Change, Kind, add_remedy, drop_remedy, find_kind, get_brief, get_remedy, tag_sentence
+from dmtl._inputs.kinds import Change, Kind, drop_remedy, find_kind, get_brief, get_remedy, tag_sentence
 from dmtl._inputs.text import add_nodes
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError, ResultsError
@@ -23,7 +23,7 @@ from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import format_method_name, name_graph
 from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.specs import find_builtin_method, make_from_spec
+from dmtl.experiment.specs import find_builtin_method
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.releases import name_release
 from dmtl.network.generators.common import name_nodes
@@ -62,12 +62,11 @@ def describe_method(plan: Plan) -> str:
 class Console(Observer):
     """An observer that prints the messages of a run, and its progress if no terminal shows a progress bar."""
 
-    def __init__(self, plan: Plan, backend: Backend, quiet: bool, is_default_method: bool = False) -> None:
+    def __init__(self, plan: Plan, backend: Backend, quiet: bool) -> None:
         self._plan = plan
         self._nodes = name_nodes(plan.topology.given)
         self._backend = backend
         self._quiet = quiet
-        self._is_default_method = is_default_method
         self.has_advised = False
         self._advising_warning = ""
         self._total_rounds_text = "" if plan.config.stop else f" of {plan.config.rounds}"
@@ -100,15 +99,11 @@ class Console(Observer):
                 f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer."
             )
         advice = plan.several_tasks and advise_on_one_model(msgspec.structs.asdict(config), plan.topology.directed)
-        warnings = []
-        if advice and self._is_default_method and make_from_spec("data", config.data).own:
-            finding = "the default method trains one model for all tasks;"
-            warnings.append(add_remedy(finding, Change.METHOD, "you probably mean --algorithm auto or 'dmtl fit'."))
-        elif advice and not plan.byzantine:  # A run that is compared with learning alone advises at its end.
+        if advice and not plan.byzantine:  # A run that is compared with learning alone advises at its end.
             print_notice(drop_remedy(advice) if config.baseline and config.test else advice)
         weaknesses = [plan.weakness, *(text for text in plan.warnings if find_kind(text) is Kind.UNBOUNDED)]
         prefix = BEYOND_GUARANTEE if any(repeats_cut(plan, text) for text in weaknesses) else ""
-        warnings += [tag_sentence(Kind.OTHER, prefix + text, get_remedy(text)) for text in warn_of_cuts(plan)]
+        warnings = [tag_sentence(Kind.OTHER, prefix + text, get_remedy(text)) for text in warn_of_cuts(plan)]
         # A better graph does not help a run that needs a screen, or a model for each task. Its end says what does.
         lacks_screen = weakness and name_defence(plan) == "average"
         is_advised_later = lacks_screen or advice or advise_on_neural_network(msgspec.structs.asdict(config))
@@ -181,7 +176,6 @@ def start_run(
     keep_freed_memory()  # This comes first, because it affects only later allocations.
     read_settings = settings
     raw_settings, settings = _read_settings_once(read_settings)
-    is_default_method = "algorithm" not in raw_settings
     backend: Connected
     if RANK_ASSIGNMENT in os.environ:
         from dmtl.runtime.tcp.backend import Launched
@@ -198,9 +192,7 @@ def start_run(
             with _add_release_to_errors(resume), break_silence(print_notice, not quiet):
                 plan = plan_for_runner(parse_config(settings()))
                 processes = choose_process_count(plan)
-                return _execute_plan(
-                    plan, Forked(processes) if processes > 1 else Local(), quiet, resume, is_default_method, is_forced
-                )
+                return _execute_plan(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, is_forced)
         backend = MpiBackend(True, raw_settings)
     if resume:
         from dmtl.runtime._empty_hosts import SharedSettings  # A new run need not load this module.
@@ -208,7 +200,6 @@ def start_run(
         shared_settings = SharedSettings(Path(resume), backend, is_forced)
         is_forced = shared_settings.is_forced
         if shared_settings.is_needed:
-            is_default_method = False
 
             def settings() -> Mapping[str, Any]:
                 shared_settings.write()
@@ -217,12 +208,7 @@ def start_run(
     try:
         with _add_release_to_errors(resume), break_silence(print_notice, backend.first and not quiet):
             code = _execute_plan(
-                backend.plan_together(lambda: parse_config(settings())),
-                backend,
-                quiet,
-                resume,
-                is_default_method,
-                is_forced,
+                backend.plan_together(lambda: parse_config(settings())), backend, quiet, resume, is_forced
             )
     except AgreedError as error:
         if str(error):
@@ -268,16 +254,14 @@ def _read_settings_once(settings: Settings) -> tuple[Mapping[str, Any], Settings
     return raw_settings, lambda: raw_settings
 
 
-def _execute_plan(
-    plan: Plan, backend: Backend, quiet: bool, resume: str, is_default_method: bool, is_forced: bool
-) -> int:
+def _execute_plan(plan: Plan, backend: Backend, quiet: bool, resume: str, is_forced: bool) -> int:
     """Run a plan on a backend, write its files, print the closing lines, and return the exit code."""
     if isinstance(backend, MpiBackend) or not isinstance(
         backend, Connected
     ):  # Sites share no disk to find a free folder on.
         plan = assign_new_folder(plan, backend.gather)
     files = RunFiles(plan, Path(resume) if resume else None, is_forced=is_forced)
-    console = Console(plan, backend, quiet, is_default_method)
+    console = Console(plan, backend, quiet)
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)
     if backend.first and backend.closes and not outcome.stopped:
         from dmtl.cli._closing import print_closing_lines  # Other processes need not load these.

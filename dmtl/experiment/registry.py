@@ -38,6 +38,13 @@ FOLDERS = (
     *("algorithms", "algorithms.penalties", "attacks", "data", "network", "network.compressors"),
     *("network.generators", "network.time_varying", "screens", "tasks"),
 )
+UNSTATED = "default"
+"""The name of the method and of the graph in settings that leave them to the planner."""
+OPEN_NAMES = {
+    "algorithm": {UNSTATED: "diffusion", "gossip": "diffusion", "primal-dual": "pdmm"},
+    "topology": {UNSTATED: "random-regular"},
+}
+"""The names that leave a choice to the planner, each with the component whose settings it takes."""
 _CONFUSABLE_KINDS = {"algorithm": ("screen", "task"), "attack": ("poison",), "poison": ("attack",)}
 """For some kinds, the other kinds whose names users give in their place."""
 
@@ -102,6 +109,8 @@ def get_import_path(kind: str, name: str) -> str:
         return name
     if name in BUILTIN.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
         return BUILTIN[kind][name]
+    if stand_in := OPEN_NAMES.get(kind, {}).get(name):
+        return BUILTIN[kind][stand_in]
     if name not in list_component_names(kind):
         raise _make_unknown_name_error(kind, name)
     return _discover_plugins(kind)[name].value
@@ -109,7 +118,7 @@ def get_import_path(kind: str, name: str) -> str:
 
 def look_up_alias(kind: str, name: str) -> Alias | None:
     """Return the alias that a name matches, or None if there is none or a component has exactly that name."""
-    if name in BUILTIN[kind] or is_import_path(name):
+    if name in (*BUILTIN[kind], UNSTATED) or is_import_path(name):
         return None
     alias = find_alias(kind, name, BUILTIN[kind])
     return alias if alias and name not in list_component_names(kind) else None

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ConfigError
+from dmtl.experiment._default_method import choose_study_method
 from dmtl.experiment._shorthands import SHORTHANDS, make_unknown_setting_error
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import list_component_names, look_up_alias
@@ -70,7 +71,8 @@ def read_cell(
     method = read_spec(settings, "algorithm")["name"]
     if "screen" in varied_keys and (alias := look_up_alias("algorithm", method)) and alias.screen:
         raise ConfigError(f"the algorithm {method!r} includes its screen. Compare screens with {alias.component!r}.")
-    return {key: value for key, value in settings.items() if key not in (*omitted, "config")}
+    settings = {key: value for key, value in settings.items() if key not in (*omitted, "config")}
+    return settings | choose_study_method(settings, varied_keys)
 
 
 def _list_cell_entries(study: Study, labels: Mapping[str, Any]) -> list[Entry]:

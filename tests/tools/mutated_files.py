@@ -43,7 +43,7 @@ MEMORY = 2**30
 SECONDS = 10.0
 ROUNDS = 3
 """rounds after which a run ends: that a changed number makes it longer is no defect"""
-SMALL = ("--data", "synthetic:rows=12,features=2", "--ranks", "3")
+SMALL = ("--data", "synthetic:rows=12,features=2", "--ranks", "3", "--algorithm", "diffusion")
 TABLES = ("npz", "csv", "parquet", "xlsx", "svm", "json", "h5", "mat")
 GRAPHS = ("graphml", "gml", "json", "edges", "edgelist", "adj", "csv")
 EXTREME = (
