@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar
+from functools import cached_property
+from typing import Any, ClassVar, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -35,12 +36,20 @@ from dmtl.tasks.rows import (
     make_wrong_data_error,
     prepare_parts,
     report_metrics,
+    select_rows,
+    to_double_precision,
 )
 
 __all__ = ["LeastSquares", "LeastSquaresTask"]
 
 SOLVER_TOLERANCE = 1e-13
 """The relative residual at which a linear system counts as solved."""
+_MIN_COMPRESSED_NUMBERS = 2**13
+"""A pass over fewer numbers than this costs little more than the call itself."""
+_MAX_COMPRESSED_COLUMNS = 512
+"""With more columns, compressing the rows costs more than the gradients of a short run."""
+_BLOCK_ROWS = 2048
+"""The number of rows that are compressed at a time, so that they fit into the processor's cache."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +138,23 @@ def _decompose_wide(x: Mat) -> tuple[Vec, Mat]:
     return eigenvalues[is_nonzero], eigenvectors
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+def _compress_rows(part: Part) -> Part:
+    """Return d + 1 rows on which every model has the same mean squared error as on the dense rows of ``part``.
+
+    They are the triangular factor of [X y], found by orthogonal transformations. Unlike X'X, it does not square the
+    condition number, and it leaves the loss a sum of squares, in which no digits cancel.
+    """
+    triangle = np.empty((0, part.x.shape[1] + 1))
+    for first in range(0, len(part.y), _BLOCK_ROWS):
+        block = to_double_precision(select_rows(part, slice(first, first + _BLOCK_ROWS)))
+        table = scale_rows(block._replace(x=np.column_stack((block.x, block.y))))
+        triangle = np.linalg.qr(np.concatenate((triangle, table)), mode="r")
+    triangle = (triangle * np.sqrt(len(triangle) / len(part.y))).astype(part.x.dtype)
+    weights: dict[str, Any] = {} if part.weights is None else {"weights": np.ones_like(triangle[:, -1])}
+    return part._replace(x=triangle[:, :-1].copy(), y=triangle[:, -1].copy(), **weights)
+
+
+@dataclass(frozen=True, eq=False)
 class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likelihood):
     """Ridge regression bound to data; see ``LeastSquares``."""
 
@@ -138,14 +163,31 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
     """(m,) The group of each training row. Only the mixed model uses the groups, and gives each an intercept."""
     has_noise: ClassVar[bool] = True
 
+    @cached_property
+    def _compressed_rows(self) -> Part | None:
+        """The result of ``_compress_rows`` for the training rows, or None if it would save no time."""
+        x = self.parts.train.x
+        if is_sparse(x) or x.size < _MIN_COMPRESSED_NUMBERS or x.shape[1] > min(len(x) / 3, _MAX_COMPRESSED_COLUMNS):
+            return None
+        return _compress_rows(self.parts.train)
+
+    def _get_loss_rows(self) -> Part:
+        return self._compressed_rows or self.parts.train
+
+    def window(self, first: int, last: int) -> Self:
+        """Return the task with only the training rows ``first`` to ``last - 1``."""
+        task = SingleScore.window(self, first, last)
+        vars(task)["_compressed_rows"] = None  # A stream reads each window too rarely to gain from them.
+        return task
+
     def misfit(self, w: Vec) -> float:
         """Return half the sum of the squared residuals."""
-        return self._compute_mean_loss(self.parts.train, w) * self.training_rows
+        return self._compute_mean_loss(self._get_loss_rows(), w) * self.training_rows
 
     def expansion(self, w: Vec) -> Expansion:
         """Return the gradient X'(Xw - y) and the Hessian X'X of half the sum of squared residuals."""
         train = self.parts.train
-        hessian = compute_second_moment(scale_rows(train)) * train.x.shape[0]
+        hessian = compute_second_moment(scale_rows(self._get_loss_rows())) * train.x.shape[0]
         return Expansion(train.x.T @ self._differentiate_loss(train, w), hessian, np.ones((1, 1)))
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
@@ -167,11 +209,11 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
     def curvature(self, w: Vec) -> Mat:
         """Return the Hessian X'X/m + l2 I, (d, d)."""
-        return compute_second_moment(scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
+        return compute_second_moment(scale_rows(self._get_loss_rows())) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
-        return compute_second_moment(scale_rows(self.parts.train) @ basis) + self._project_ridge(basis)
+        return compute_second_moment(scale_rows(self._get_loss_rows()) @ basis) + self._project_ridge(basis)
 
     def conjugate(self, alpha: Vec) -> float:
         """Return mean(alpha^2 / (2v) - y alpha), where v are the row weights. Every ``alpha`` (m,) is feasible."""
@@ -305,13 +347,17 @@ class Iterative(LeastSquaresTask):
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return v - (H + rho I)^-1 grad f(v), (d,), by conjugate gradients; rho > 0."""
-        train = self.parts.train
+        return self._approach_prox(v, rho, v, 0.0)
+
+    def _approach_prox(self, v: Vec, rho: float, start: Vec, tolerance: float) -> Vec:
+        train = self._get_loss_rows()
         x = train.x.astype(np.float64, copy=False)
-        v64, rows = v.astype(np.float64), x.shape[0]
+        w, rows = start.astype(np.float64), x.shape[0]
 
         def multiply_hessian(s: Vec) -> Vec:
             hessian_product: Vec = x.T @ apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
             return hessian_product
 
-        gradient = x.T @ apply_weights(train, x @ v64 - train.y) / rows + self._l2 * v64
-        return (v64 - solve_by_conjugate_gradients(multiply_hessian, gradient, SOLVER_TOLERANCE)).astype(v.dtype)
+        gradient = x.T @ apply_weights(train, x @ w - train.y) / rows + self._l2 * w + rho * (w - v)
+        step = solve_by_conjugate_gradients(multiply_hessian, gradient, max(tolerance, SOLVER_TOLERANCE))
+        return (w - step).astype(v.dtype)

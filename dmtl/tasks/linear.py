@@ -93,7 +93,8 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient X's/m + l2 w, (d,), on a mini-batch if ``rng`` is given."""
-        part = self.parts.train if rng is None else draw_batch(self._sampled_rows, self.settings.batch, rng)
+        is_full = rng is None or not self.settings.batch
+        part = self._get_loss_rows() if is_full else draw_batch(self._sampled_rows, self.settings.batch, rng)
         # ``dot`` is bitwise equal to ``@``, and has less than half of its overhead.
         l2 = self.settings.l2 if self.ridges is None else self.ridges
         gradient: Vec = part.x.T.dot(self._differentiate_loss(part, w)).ravel() / len(part.y) + l2 * w
@@ -107,7 +108,7 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         are bitwise equal to those of ``grad``. Only the products with the rows are computed task by task, because
         padding would change their last bits.
         """
-        parts = [task.parts.train for task in tasks]
+        parts = [task._get_loss_rows() for task in tasks]
         if cls.grad is not LinearTask.grad or any(part.x.dtype != np.float64 for part in parts):
             return None
         dim = tasks[0].dim
@@ -222,7 +223,7 @@ class SingleScore(LinearTask, Dual):
             formulas = Formulas(
                 task._differentiate_loss, task._compute_row_losses, task._sum_losses_by_task, task._step_duals
             )
-            return UnevenTasks(tasks, formulas)
+            return UnevenTasks(tasks, [task._get_loss_rows() for task in tasks], formulas)
         return super(SingleScore, cls)._join_uneven(tasks)
 
     def _sum_losses_by_task(self, part: Part, models: Mat, layout: Layout) -> Vec:

@@ -273,9 +273,14 @@ class RidgeTask(RowTask, Halving):
         """The ridge, as one number for all parameters or as a vector (d,)."""
         return self.settings.l2 if self.ridges is None else self.ridges
 
+    def _get_loss_rows(self) -> Part:
+        """Return the training rows, or fewer rows on which every model has the same mean loss."""
+        return self.parts.train
+
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the loss f at ``w`` (d,), on a mini-batch if ``rng`` is given."""
-        part = draw_batch(self.parts.train, self.settings.batch, rng)
+        is_full = rng is None or not self.settings.batch
+        part = self._get_loss_rows() if is_full else draw_batch(self.parts.train, self.settings.batch, rng)
         ridge = self.settings.l2 * number(w @ w) if self.ridges is None else number(w @ (self.ridges * w))
         return self._compute_mean_loss(part, w) + ridge / 2
 
