@@ -14,9 +14,9 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.core._batched.values import is_true_on_any_node
-from dmtl.core._newton import find_proximal_point, solve_by_conjugate_gradients
+from dmtl.core._newton import STEP_TOLERANCE, solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
-from dmtl.core.task import Curved, Proximable, Weighted
+from dmtl.core.task import Curved, Weighted
 from dmtl.core.task._extensions import SmoothRows
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
@@ -84,7 +84,7 @@ class Logistic(RidgeSettings):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
+class LogisticTask(SingleScore, ClassTask, Curved, Weighted):
     """Logistic regression bound to data; see ``Logistic``. Its smoothness is sigma_max^2 / (4m) + l2."""
 
     _has_bounded_gradient: ClassVar[bool] = True
@@ -103,11 +103,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         scores = self.parts.train.x @ basis
         return compute_weighted_gram(scores, self._compute_scaled_curvatures(w)) + self._project_ridge(basis)
 
-    def prox(self, v: Vec, rho: float) -> Vec:
-        """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
-        return find_proximal_point(self, self._make_newton_solver(rho), v, rho)
-
-    def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+    def _make_newton_solver(self, rho: float, tolerance: float = STEP_TOLERANCE) -> Callable[[Vec, Vec], Vec]:
         """Return a function that maps a model and a gradient to the Newton step for f + rho/2 |w|^2.
 
         It uses conjugate gradients if the rows are sparse, or fewer than the parameters.
@@ -118,7 +114,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
             def solve(model: Vec, gradient: Vec) -> Vec:
                 curvatures = self._compute_scaled_curvatures(model).astype(x.dtype)
                 return solve_by_conjugate_gradients(
-                    lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3
+                    lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance
                 )
         else:
             diagonal = ridge * np.eye(self.dim)

@@ -9,9 +9,9 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.core._batched.values import each
-from dmtl.core._newton import find_proximal_point, solve_by_conjugate_gradients
+from dmtl.core._newton import STEP_TOLERANCE, solve_by_conjugate_gradients
 from dmtl.core._observations import Observations
-from dmtl.core.task import Curved, Proximable, Weighted
+from dmtl.core.task import Curved, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import compute_weighted_gram, is_sparse
@@ -73,7 +73,7 @@ class Softmax(RidgeSettings):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
+class SoftmaxTask(ClassTask, Curved, Weighted):
     """Multinomial logistic regression bound to data; see ``Softmax``. Its smoothness is sigma_max^2 / (2m) + l2."""
 
     _has_bounded_gradient: ClassVar[bool] = True
@@ -126,16 +126,12 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         projected_hessian: Mat = basis.T @ np.stack([multiply_hessian(column) for column in basis.T], axis=1)
         return projected_hessian + self._project_ridge(basis)
 
-    def prox(self, v: Vec, rho: float) -> Vec:
-        """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
-        return find_proximal_point(self, self._make_newton_solver(rho), v, rho)
-
-    def _make_newton_solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+    def _make_newton_solver(self, rho: float, tolerance: float = STEP_TOLERANCE) -> Callable[[Vec, Vec], Vec]:
         ridge = self._l2 + rho
 
         def solve(model: Vec, gradient: Vec) -> Vec:
             multiply_hessian = self._make_hessian_product(model)
-            return solve_by_conjugate_gradients(lambda s: multiply_hessian(s) + ridge * s, gradient, tolerance=1e-3)
+            return solve_by_conjugate_gradients(lambda s: multiply_hessian(s) + ridge * s, gradient, tolerance)
 
         return solve
 

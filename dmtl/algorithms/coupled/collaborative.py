@@ -14,6 +14,7 @@ import numpy as np
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
 from dmtl.algorithms.one_model.pairwise_gossip import propose_partner
+from dmtl.core._newton import choose_tolerance
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -94,7 +95,7 @@ class Collaborative(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with all anchors at ``x0``, and solve the local problem."""
-        return self._solve_local(x0, np.tile(x0, (len(view.sources), 2, 1)), start_silence(view), task, view)
+        return self._solve_local(x0, np.tile(x0, (len(view.sources), 2, 1)), start_silence(view), task, view, 0.0)
 
     def send(self, state: State, view: View) -> Block:
         """Send each neighbour the reflections of the local model and of the copy of its model."""
@@ -117,19 +118,19 @@ class Collaborative(Algorithm[State]):
         anchors[is_used] += self.theta * (reflections[is_used, ::-1] - anchors[is_used])
         silence = count_silence(state.silence, inbox.valid)
         anchors = np.where(find_absent(silence, view)[:, None, None], state.x, anchors)
-        return self._solve_local(state.x, anchors, silence, task, view)
+        return self._solve_local(state.x, anchors, silence, task, view, choose_tolerance(view.round))
 
-    def _solve_local(self, x: Vec, anchors: Block, silence: Counts, task: Task, view: View) -> State:
+    def _solve_local(self, x: Vec, anchors: Block, silence: Counts, task: Task, view: View, tolerance: float) -> State:
         """Return the state with the model and the copies that solve the local problem for these ``anchors``."""
-        prox = cast(Proximable, task).prox
+        prox = cast(Proximable, task)._approach_prox
         if not view.couplings.any():
-            return State(prox(x, self.rho), anchors[:, 1], anchors, silence)
+            return State(prox(x, self.rho, x, tolerance), anchors[:, 1], anchors, silence)
         half_couplings = self.strength * view.couplings / 2
         anchor_weights = half_couplings * self.rho / (half_couplings + self.rho)
         """(k,) The weight of each neighbour's anchor once the copies are eliminated."""
         weight = float(anchor_weights.sum()) + self.rho * len(anchors)
         centre = (anchor_weights @ anchors[:, 1] + self.rho * anchors[:, 0].sum(axis=0)) / weight
         loss_weight = float(view.couplings.sum()) * compute_confidence(task, self.full_rows)
-        x = prox(centre.astype(x.dtype, copy=False), weight / loss_weight)
+        x = prox(centre.astype(x.dtype, copy=False), weight / loss_weight, x, tolerance)
         share = (half_couplings / (half_couplings + self.rho))[:, None]
         return State(x, share * x + (1 - share) * anchors[:, 1], anchors, silence)

@@ -14,6 +14,7 @@ from dmtl.algorithms.common.solvers import SOLVER, Accelerable, Accelerated, can
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core._batched.values import number
 from dmtl.core._decision import Decision, MethodFacts, Notice
+from dmtl.core._newton import WARM_TOLERANCE
 from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.task import Proximable, Smooth
@@ -221,7 +222,10 @@ class Laplacian(Accelerated[State], Accelerable):
         kind of step.
         """
         rho, is_proximal = self._choose_step(task, view)
-        new_model = cast(Proximable, task).prox(z - pull / rho, rho) if is_proximal else z - (task.grad(z) + pull) / rho
+        if is_proximal:
+            new_model = cast(Proximable, task)._approach_prox(z - pull / rho, rho, z, WARM_TOLERANCE)
+        else:
+            new_model = z - (task.grad(z) + pull) / rho
         return State(new_model, extrapolate(x, new_model, estimate_rate(task, rho), view.round))
 
     def _choose_step(self, task: Task, view: View) -> tuple[float, bool]:

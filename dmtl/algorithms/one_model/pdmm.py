@@ -14,6 +14,7 @@ from dmtl.algorithms.common.forces import Capped, compute_radii
 from dmtl.core._batched.ragged import find_layout, make_rank_array
 from dmtl.core._batched.values import count_nodes
 from dmtl.core._component import reduce_with_default
+from dmtl.core._newton import choose_tolerance
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -48,7 +49,8 @@ class PDMM(Algorithm[State], Capped):
         y_ij = z_ij + 2 rho A_ij x_i
         z_ij+ = (1 - theta) z_ij + theta y_ji
     The first step is the proximal map of f_i with the weight rho deg_i, at -sum_j A_ij z_ij / (rho deg_i). A rank
-    without neighbours takes proximal-point steps.
+    without neighbours takes proximal-point steps. A map without a closed form is approached from the last model, until
+    its gradient has shrunk by the factor 0.1 / (1 + t / 100)^2 in round t; with a cap it is solved to rounding.
 
     Convergence: theta = 1/2 is Douglas-Rachford splitting, or ADMM on the edges, and converges for every convex f.
     The original PDMM has theta = 1, which is Peaceman-Rachford splitting. It is faster, and is proven to converge for
@@ -119,7 +121,7 @@ class PDMM(Algorithm[State], Capped):
         """Start with the duals of consensus at ``x0``, and solve the local problem once."""
         signs = compute_edge_signs(view)
         z = -self.rho * signs[:, None] * x0
-        return State(self._solve_local_problem(x0, z, task, signs), z, start_silence(view), np.zeros_like(signs))
+        return State(self._solve_local_problem(x0, z, task, signs, 0.0), z, start_silence(view), np.zeros_like(signs))
 
     def send(self, state: State, view: View) -> Block:
         """Send y_ij to every neighbour j."""
@@ -139,7 +141,8 @@ class PDMM(Algorithm[State], Capped):
         signs = compute_edge_signs(view)
         silence = count_silence(state.silence, valid)
         z = np.where(find_absent(silence, view)[:, None], -self.rho * signs[:, None] * state.x, z)
-        x = self._solve_local_problem(state.x, z, task, signs)
+        tolerance = 0.0 if self.largest < np.inf else choose_tolerance(view.round)  # A cap's bound needs exact solves.
+        x = self._solve_local_problem(state.x, z, task, signs, tolerance)
         # A message differs from z also if both models move together, so the rank takes its own move out.
         gaps = messages - state.z + self.rho / self.theta * signs[:, None] * (x - state.x)
         layout = find_layout(gaps, count_nodes(gaps))
@@ -188,17 +191,17 @@ class PDMM(Algorithm[State], Capped):
         step = np.where(valid, 2 * self.theta, 1.0).astype(z.dtype)[:, None]
         return np.where(is_outside[:, None], state.z + step * (projected_dual - model_terms - state.z), z)
 
-    def _solve_local_problem(self, x: Vec, z: Mat, task: Task, signs: Vec) -> Vec:
-        """Return the model that minimises f(x) + sum_j (z_ij . A_ij x + rho / 2 |x|^2).
+    def _solve_local_problem(self, x: Vec, z: Mat, task: Task, signs: Vec, tolerance: float) -> Vec:
+        """Return the model that minimises f(x) + sum_j (z_ij . A_ij x + rho / 2 |x|^2), searching from ``x``.
 
         A rank without neighbours takes a proximal step from ``x``.
         """
-        prox = cast(Proximable, task).prox
+        prox = cast(Proximable, task)._approach_prox
         degree = z.shape[0]
         if not degree:
-            return prox(x, self.rho)
+            return prox(x, self.rho, x, tolerance)
         weight = self.rho * degree
-        return prox(-(signs @ z) / weight, weight)
+        return prox(-(signs @ z) / weight, weight, x, tolerance)
 
 
 def compute_edge_signs(view: View) -> Vec:
