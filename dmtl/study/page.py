@@ -11,9 +11,17 @@ import numpy as np
 from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
+from dmtl.study._harm import find_unattacked_ranks, has_hidden_ruin
 from dmtl.study._results import COST_METRICS, Ranks, Result
-from dmtl.study._scored_ranks import find_unattacked_ranks, has_hidden_ruin
-from dmtl.study.statistics import CONFIDENCE_LEVEL, Layout, Table, collect_metric_names, combine_ranks, get_metric_sign
+from dmtl.study.statistics import (
+    CONFIDENCE_LEVEL,
+    Layout,
+    Table,
+    collect_metric_names,
+    combine_ranks,
+    get_metric_sign,
+    may_compete,
+)
 from dmtl.study.tables import format_html
 
 __all__ = ["write_page"]
@@ -54,7 +62,7 @@ def write_page(
             "unconverged": result.unconverged,
             "diverged": not (result.ranks or result.failed),
             "failed": result.failed,
-            "ruined": [name for name in names if has_hidden_ruin(whole, result, unattacked, name)],
+            "ruined": baseline_names if has_hidden_ruin(whole, result.ranks, unattacked) else [],
             **_summarise_ranks(result.ranks, whole.ranks, names),
             "alone": _summarise_ranks(result.alone, whole.alone, baseline_names)
             if result.ranks and result.alone
@@ -72,6 +80,7 @@ def write_page(
                 "metrics": names,
                 "gains": maximised_metrics,
                 "costs": COST_METRICS,
+                "competing": [name for name in grid_values if may_compete(name)],
                 "quantiles": quantiles,
                 "notes": notes,
             }

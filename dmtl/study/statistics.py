@@ -27,13 +27,12 @@ from dmtl.results._metric import (
     describe_rarity,
 )
 from dmtl.study._comparison import Note, Planned, describe_differences
+from dmtl.study._harm import find_unattacked_ranks, has_hidden_ruin
 from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Result
 from dmtl.study._scored_ranks import (
     count_scored_ranks,
     describe_scored_ranks,
-    find_unattacked_ranks,
     get_metric_sign,
-    has_hidden_ruin,
     match_competitors,
     restrict_to_common_ranks,
 )
@@ -61,7 +60,9 @@ __all__ = [
     "describe_comparison",
     "get_metric_sign",
     "is_alone",
+    "is_local",
     "is_significant_after_holm",
+    "may_compete",
     "summarise_results",
 ]
 
@@ -164,6 +165,17 @@ class Layout(NamedTuple):
             return ()
         return tuple(value for name, value in zip(self.rows, row, strict=True) if name not in METHOD_SETTINGS)
 
+    def get_conditions(self, row: Row) -> Row:
+        """Return the values that a row shares with its rivals for a star, which are methods, or else graphs."""
+        if set(METHOD_SETTINGS) & set(self.rows):
+            return self.get_group(row)
+        return tuple(value for name, value in zip(self.rows, row, strict=True) if not may_compete(name))
+
+
+def may_compete(setting: str) -> bool:
+    """Return whether the values of a setting may compete for a star: those of methods, screens and graphs do."""
+    return setting.partition(".")[0] in (*METHOD_SETTINGS, "topology", "weights")
+
 
 class Table(NamedTuple):
     """The cells of a study by row and column, with the facts that the notes below the table need."""
@@ -261,7 +273,8 @@ def summarise_results(
         for run, scored_run in zip(compared_results, scored_results, strict=True)
         if (position := layout.locate(run.settings)) in table.cells
         and layout.includes(run)
-        and has_hidden_ruin(run, scored_run, unattacked_ranks[id(run)], table.get_metric(*position))
+        and layout.metric not in COST_METRICS
+        and has_hidden_ruin(run, scored_run.ranks, unattacked_ranks[id(run)])
     }
     if ruined_positions:
         table = _mark_ruin(table, _tabulate(compared_results, over, layout), ruined_positions)
@@ -463,6 +476,17 @@ def is_alone(row: Row) -> bool:
     return any(label.partition(" (")[0] == ALONE for label in row)
 
 
+def is_local(result: Result) -> bool:
+    """Return whether the method of a run is learning alone."""
+    return result.setup.get("algorithm", "").partition(":")[0] == "local"
+
+
+def _needs_stored_baselines(results: Sequence[Result], layout: Layout) -> bool:
+    """Return whether the runs have baselines of learning alone, and the rows do not compare the method 'local'."""
+    compares_local = "algorithm" in layout.rows and {is_local(run) for run in results if run.ranks} == {False, True}
+    return any(result.alone for result in results) and not compares_local
+
+
 def choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str, list[Note]]:
     """Return the stored name of the metric to show, and a note if classes are rare.
 
@@ -543,7 +567,7 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
     )
     baselines = defaultdict[tuple[Row, str, str], _Sample](dict)
     labels = dict(zip((name for name in METHOD_SETTINGS if name in layout.rows), (ALONE, ""), strict=False))
-    has_baseline_row = labels and any(result.alone for result in unfailed_results)
+    has_baseline_row = labels and _needs_stored_baselines(unfailed_results, layout)
     for settings, seed, value in _compute_baseline_values(unfailed_results, layout):
         key = _make_pairing_key(settings, seed, layout)
         baselines[*layout.locate(settings), settings.get(layout.worst, "")][key] = value
@@ -662,10 +686,12 @@ def _compute_cells(
         is_paired = common_pairs and not any(
             (failures if layout.worst else failed_pairs)[position] for position in group
         )
-        if is_paired and (best_position := _find_best_cell(seed_means, layout.metric)):
-            cells[best_position] = cells[best_position]._replace(best=True)
+        for conditions in {layout.get_conditions(row) for row, _ in seed_means} if is_paired else ():
+            rivals = {key: means for key, means in seed_means.items() if layout.get_conditions(key[0]) == conditions}
+            if best_position := _find_best_cell(rivals, layout.metric):
+                cells[best_position] = cells[best_position]._replace(best=True)
     counts = Counter(layout.locate(result.settings) for result in results)
-    positions_beyond_guarantee = {layout.locate(result.settings) for result in results if result.beyond}
+    positions_beyond_guarantee = {layout.locate(run.settings) for run in results if run.beyond and not is_local(run)}
     unconverged_positions = {layout.locate(result.settings) for result in results if result.unconverged}
     tested_positions = {layout.locate(result.settings) for result in results if not result.powerless}
     for position, cell in cells.items():
@@ -790,11 +816,11 @@ def _compute_baseline_values(included_results: Sequence[Result], layout: Layout)
     """Yield the settings and seed of each run, and the value of learning alone on that seed and its honest ranks.
 
     Each method in the rows has a baseline with its own training. Of those with the most seeds, the best one counts for
-    all. In a study without baselines, the runs of the method 'local' take their place.
+    all. If the rows compare the method 'local', or the study has no baselines, its runs take their place.
     """
     if layout.against or layout.metric in COST_METRICS:
         return
-    has_baselines = any(result.alone for result in included_results)
+    has_baselines = _needs_stored_baselines(included_results, layout)
     if layout.metric == ONLINE_ERROR:
         included_results = [result for result in included_results if not result.has_other_stream]
     method_settings = [name for name in METHOD_SETTINGS if name in layout.rows or not has_baselines]
@@ -806,8 +832,9 @@ def _compute_baseline_values(included_results: Sequence[Result], layout: Layout)
     honest_ranks = {(make_cell_key(result), result.seed): result.ranks for result in included_results if result.ranks}
     baselines_by_cell = defaultdict[Row, dict[Row, dict[int, float]]](lambda: defaultdict(dict))
     for result in included_results:
-        is_local = not has_baselines and result.setup.get("algorithm", "").partition(":")[0] == "local"
-        values = _extract_metric(result.ranks if is_local else result.alone, layout.metric)
+        if not (has_baselines or is_local(result)):
+            continue
+        values = _extract_metric(result.alone if has_baselines else result.ranks, layout.metric)
         ranks = honest_ranks.get((make_cell_key(result), result.seed), values)
         if honest_values := [value for rank, value in values.items() if rank in ranks]:
             baselines_by_cell[make_cell_key(result)][tuple(result.settings.values())][result.seed] = combine_ranks(

@@ -125,10 +125,10 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
             entries.append(("all", f"{RUINED_TEXT}, such as {example}. These cells get no star."))
             break
     if any(cell.best for cell in cells):
-        group_settings = " and ".join(layout.get_group(layout.rows))
+        group_settings = " and ".join(layout.get_conditions(layout.rows))
         rivals_text = f" with the same {group_settings}" if group_settings else ""
         if set(METHOD_SETTINGS).isdisjoint(layout.rows) and any(map(is_alone, table.rows)):
-            rivals_text = f", not counting {ALONE}"
+            rivals_text += f", not counting {ALONE}"
         entries.append(("*", f"best in its column{rivals_text} (paired t-test, Holm; p < 0.05)."))
     online_errors = [
         f"{' '.join(filter(None, (*row, column)))} {format_number(cell.online[0])}"

@@ -34,7 +34,10 @@ def make_sweep(find_error, counts=(0, 2, 6), screens=("a", "b"), metric="test_rm
     for screen, count, seed in np.ndindex(len(screens), len(counts), 3):
         screen, count = screens[screen], counts[count]
         errors = {rank: find_error(screen, count, rank) for rank in range(SIZE - count)}
-        ranks = {rank: {metric: error * (1 + seed / 100)} for rank, error in errors.items() if error is not None}
+        others = {"test_rows": 100, "test_loss": 1.0} if metric != "test_rmse" else {}
+        ranks = {
+            rank: {metric: error * (1 + seed / 100), **others} for rank, error in errors.items() if error is not None
+        }
         baseline = {rank: {metric: alone} for rank in errors if alone}
         taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {}, "capacity 2": {}}
         result = Result({"screen": screen, "byzantine": str(count)}, seed, ranks, baseline, count / SIZE * bool(ranks))
@@ -89,12 +92,11 @@ def test_the_page_knows_the_ranks_that_are_not_scored(tmp_path):
     ("metric", "usual", "unattacked", "attacked", "alone", "is_ruined"),
     [
         ("test_rmse", 1, 50, 90, 0, False),  # The task is just hard.
-        ("test_rmse", 1, 50, 110, 0, True),
-        ("test_rmse", 1, 1, 3, 2, False),
-        ("test_error", 0.01, 0.01, 0.24, 0.01, False),
-        ("test_error", 0.4, 0.4, 0.7, 0.4, True),
-        ("test_auc", 0.9, 0.9, 0.5, 0.8, True),
-        ("test_auc", 0.5, 0.5, 0.95, 0.5, False),
+        ("test_rmse", 1, 50, 160, 0, True),
+        ("test_rmse", 1, 1, 5, 2, False),
+        ("test_error", 0.01, 0.01, 0.04, 0.01, False),  # Three more mistakes may be chance.
+        ("test_error", 0.01, 0.01, 0.24, 0.01, True),
+        ("test_error", 0.4, 0.4, 0.9, 0.4, True),
     ],
 )
 def test_a_rank_is_ruined_if_it_is_far_worse_than_it_has_to_be(metric, usual, unattacked, attacked, alone, is_ruined):
@@ -172,13 +174,17 @@ def test_a_range_must_rise_and_be_short(text):
 @pytest.mark.parametrize(
     ("metric", "errors", "fields", "row"),
     [
-        ("test_rmse", (1, 1.9, 2.1), {}, "a 2 broke at 6 6"),
-        ("test_rmse", (1, 1.9, 1.9), {}, "a 2 withstood these attacks up to 6 -"),
-        ("test_rmse", (1, 1.9, 2.1), {"alone": 0}, "a 2 broke at 6"),
+        ("test_rmse", (1, 1.05, 2.1), {}, "a 2 broke at 6 6"),
+        ("test_rmse", (1, 1.05, 1.09), {}, "a 2 withstood these attacks up to 6 -"),
+        ("test_rmse", (1, 1.05, 1.2), {}, "a 2 broke at 6 -"),  # The seeds confirm it.
+        ("test_rmse", (1, 1.05, 2.1), {"alone": 0}, "a 2 broke at 6"),
         ("test_rmse", (1, None, 1), {}, "a 2 broke at 2 2"),
+        ("test_rmse", (None, 1, 1), {}, "a 2 not judged at 2 0"),
         ("test_rmse", (1, 1, 1), {"powerless": True}, "a 2 no attack acted -"),
-        ("test_error", (0.01, 0.1, 0.12), {}, "a 2 broke at 6 -"),
-        ("test_auc", (0.9, 0.95, 0.7), {"alone": 0.8}, "a 2 broke at 6 6"),
+        ("test_rmse", (1, 1, 1), {"isolated": 5}, "a 2 no credit at 2 -"),
+        ("test_rmse", (1, 1, 1.07), {"alone": 1.09}, "a 2 withstood up to 2; no credit at 6 -"),
+        ("test_error", (0.1, 0.1, 0.3), {}, "a 2 broke at 6 -"),
+        ("test_auc", (0.9, 0.95, 0.7), {"alone": 0.8, "minority_share": 0.1}, "a 2 broke at 6 6"),
     ],
 )
 def test_the_breakdown_states_where_a_screen_broke(metric, errors, fields, row):
@@ -189,12 +195,69 @@ def test_the_breakdown_states_where_a_screen_broke(metric, errors, fields, row):
     assert ("whether or not by chance" in chart.caption) == (fields.get("alone") != 0)
 
 
+def list_verdicts(grid, results, **layout):
+    records = make_chart("breakdown", Sweep(grid, results, Layout((), **layout))).records
+    return [record["verdict"] for record in records if record["line"] == "a"]
+
+
+def test_a_verdict_needs_the_runs_without_attack_even_outside_the_filter():
+    def find_error(screen, count, rank):
+        return 5 if count else 1
+
+    assert list_verdicts(*make_sweep(find_error, counts=(2, 6))) == ["not judged"] * 2
+    assert list_verdicts(*make_sweep(find_error), where={"byzantine": ["6"]}) == ["broke"]
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_verdict_needs_all_attacked_runs(is_stored):
+    grid, results = make_sweep(lambda *_: 1)
+    results = [run._replace(key=str(index)) for index, run in enumerate(results)]
+    grid = grid._replace(runs={run.key: {**run.settings, "seed": run.seed} for run in results})
+    assert list_verdicts(grid, results) == ["", "withstood", "withstood"]
+    results[8:9] = [results[8]._replace(ranks={}, failed=True)] if is_stored else []
+    assert list_verdicts(grid, results) == ["", "withstood", "not judged"]
+
+
+def test_one_seed_cannot_confirm_a_small_rise():
+    grid, results = make_sweep(lambda screen, count, rank: 1 + count / 10)
+    assert list_verdicts(grid, [run for run in results if not run.seed]) == ["", "uncertain", "uncertain"]
+
+
+@pytest.mark.parametrize(("attack", "harm"), [("gaussian:sigma=100", "harmful"), ("gaussian:sigma=0.001", "none")])
+def test_a_study_and_a_run_agree_on_harm(attack, harm):
+    options = SMALL | {"algorithm": "diffusion", "attack": attack, "rounds": 30}
+    points = dmtl.run_study({"byzantine": [0, 1]}, seeds=1, **options).summary(kind="breakdown")
+    assert dmtl.simulate(options.pop("topology"), byzantine=1, **options).defence.harm == harm
+    assert points["broken"].tolist() == [0, harm == "harmful"]
+
+
+def test_numbers_of_attackers_never_compete_for_a_star():
+    grid, results = make_sweep(lambda screen, count, rank: 1 + count + (screen == "b"))
+    table = make_table(grid, results, Layout(("byzantine",), "screen"))
+    assert not any(cell.best for cell in table.cells.values())
+    results = [
+        run._replace(settings={"topology": run.settings["screen"], "byzantine": run.settings["byzantine"]})
+        for run in results
+    ]
+    grid = grid._replace(over={"topology": "ab", "byzantine": grid.over["byzantine"]})
+    table = make_table(grid, results, Layout(("byzantine", "topology")))
+    assert {row for (row, _), cell in table.cells.items() if cell.best} == {("0", "a"), ("2", "a"), ("6", "a")}
+    assert "with the same byzantine" in format_table(table, "json")
+
+
+def test_a_table_that_compares_local_has_no_second_row_for_learning_alone():
+    study = dmtl.run_study({"byzantine": [0, 1], "algorithm": ["local:best=true", "diffusion"]}, seeds=1, **SMALL)
+    cells = study.summary()
+    assert cells["algorithm"].unique().tolist() == ["local:best=true", "diffusion"]
+    assert cells["beyond_guarantee"].tolist() == [0, 0, 0, 1]
+
+
 def test_a_metric_that_only_attacked_runs_have_gets_no_verdict():
     grid, results = make_sweep(lambda *_: 0.9, counts=(0, 2), metric="backdoor_success", alone=0)
-    clean = {rank: {"test_error": 0.1} for rank in range(SIZE)}
+    clean = {rank: {"test_loss": 1.0} for rank in range(SIZE)}
     results = [run._replace(ranks=run.ranks if run.share else clean, alone=clean) for run in results]
     chart = make_chart("breakdown", Sweep(grid, results, Layout((), metric="backdoor_success")))
-    assert " ".join(chart.text.splitlines()[2].split()) == "a 2 not judged: no value without attack"
+    assert " ".join(chart.text.splitlines()[2].split()) == "a 2 not judged at 2"
     assert "loses" not in chart.text
 
 

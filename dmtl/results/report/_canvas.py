@@ -122,6 +122,12 @@ def choose_scale(axes: Axes) -> None:
         set_log_scale(axes, values.max() / values.min())
 
 
+def limit_to_rates(axes: Axes, direction: Literal["x", "y"] = "y") -> None:
+    """Cut the axis of a rate at 0 and 1, which its intervals and margins may exceed."""
+    low, high = axes.get_xlim() if direction == "x" else axes.get_ylim()
+    axes.set(**{f"{direction}lim": (max(low, 0), min(high, 1))})
+
+
 def set_log_scale(axes: Axes, span: float, direction: Literal["x", "y"] = "y") -> None:
     """Make an axis logarithmic for values whose ratio is ``span``. Few decades get plain labels, also at 2 and 5."""
     from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter

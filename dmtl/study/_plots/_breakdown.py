@@ -1,13 +1,14 @@
 """The figure of a study over Byzantine ranks: each screen's error under the worst attack, and the count that broke it.
 
-Unlike the table, it scores all honest ranks of each run, and compares them with the same ranks without attack.
+Unlike the table, it scores all honest ranks of each run, and compares them with the same ranks without attack. Each
+count gets a verdict by the definition of harm in ``results._harm``, whichever metric is drawn.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -22,15 +23,19 @@ from dmtl.experiment._stored_code import admit_stored_code
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.places import guard_imports
+from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT
+from dmtl.results._harm import judge_seeds
+from dmtl.results._metric import WORSE_THAN_ALONE_RATIO
 from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
 from dmtl.study._comparison import describe_capacity, get_capacity
+from dmtl.study._harm import find_unattacked_ranks, judge_harm
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
-from dmtl.study._results import COST_METRICS, GRID_FILE, Result
-from dmtl.study._scored_ranks import RATES, THREAT_SETTINGS, extract_errors, find_unattacked_ranks, get_metric_sign
+from dmtl.study._results import COST_METRICS, GRID_FILE, Ranks, Result
+from dmtl.study._scored_ranks import RATES, THREAT_SETTINGS, extract_errors, get_metric_sign
 from dmtl.study._setup import describe_setup
 from dmtl.study.statistics import (
     METHOD_SETTINGS,
@@ -44,11 +49,22 @@ from dmtl.study.tables import condense_notes, format_aligned_rows
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_BREAKING_RISE = 0.1
-"""The rise of a rate that breaks a screen. Any other error must double."""
 _BUDGET = re.compile(r"[:,][bf]=\d+(?=\+|$)|(?<=[:,])[bf]=\d+,")
 """A screen's budget, which may follow the count of attackers along one line."""
-_KEY = "Means over all honest ranks, with 95 % intervals over seeds. A line is solid as far as its screen tolerates."
+_KEY = (
+    "Means over all honest ranks. Bars are 95 % intervals over seeds. A line is solid as far as its screen tolerates."
+)
+_WITHSTOOD, _BROKE, _UNCERTAIN, _NO_CREDIT = "withstood", "broke", "uncertain", "no credit"
+_NOT_JUDGED, _NO_ATTACK = "not judged", "no attack acted"
+_MEANINGS = {
+    _BROKE: "an attack did harm, as a run judges it, compared with the same ranks without attack. That is so if a run "
+    "diverged, the mean error or loss doubled, or one rank's tripled; or if a paired test confirms that the mean rose "
+    "by a tenth.",
+    _UNCERTAIN: "the error rose, but rows and seeds are too few to confirm it.",
+    _NO_CREDIT: "the method used no honest message or has the error of learning alone: it may have stopped borrowing.",
+    _NOT_JUDGED: "a verdict needs all runs of its count, and the same runs with byzantine=0. The error does not show a "
+    "backdoor.",
+}
 
 
 def draw_chart(sweep: Sweep, width: int) -> Chart:
@@ -60,73 +76,128 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     line_settings = [name for name in layout.rows or METHOD_SETTINGS if name in varied and name != "byzantine"]
     panel_settings = [name for name in varied if name not in (*line_settings, *THREAT_SETTINGS)]
     panels = defaultdict[str, dict[str, list[Result]]](lambda: defaultdict(list))
-    screen = _BUDGET.sub("", max((run.setup.get("screen", "") for run in sweep.results), default="")) or "default"
-    for run in (run for run in sweep.results if not run.failed):
-        line = ", ".join(map(run.settings.__getitem__, line_settings)) or run.settings.get("screen", screen)
-        panels[", ".join(f"{name} {run.settings[name]}" for name in panel_settings)][line].append(run)
+    screen = _BUDGET.sub("", max((run.setup.get("screen", "") for run in sweep.included), default="")) or "default"
+
+    def locate(settings: Mapping[str, str]) -> tuple[str, str]:
+        line = ", ".join(map(settings.__getitem__, line_settings)) or settings.get("screen", screen)
+        return ", ".join(f"{name} {settings[name]}" for name in panel_settings), line
+
+    for run in (run for run in sweep.included if not run.failed):
+        panel, line = locate(run.settings)
+        panels[panel][line].append(run)
+    references = dict(zip(map(id, sweep.results), find_unattacked_ranks(sweep.results), strict=True))
+    gaps = _list_gaps(sweep)
     if not panels:
         raise ConfigError("the figure breakdown would be empty, because no run with these settings has results.")
     inches = canvas.WIDTHS[width or min(len(panels), 2)]
     figure, all_axes = canvas.make_panels([*panels], inches, 2.2, 2.9 if inches > 4 else 2.5)
     records: Records = []
     tables = []
-    criteria: dict[str, None] = {}
     doubts: list[str] = []
+    outcomes = {_BROKE}
     for axes, (panel, lines) in zip(all_axes, panels.items(), strict=True):
         runs = [run for line_runs in lines.values() for run in line_runs]
         metric = choose_metric(runs, "test_error" if layout.metric == "accuracy" else layout.metric)[0]
         check_metric(runs, metric, must_be_common=False)
         name = "1 - " * (get_metric_sign(metric) < 0) + name_metric_for_axis(metric)
-        criteria[f"{name} {f'rose by {_BREAKING_RISE}' if metric in RATES else 'doubled'}"] = None
         rows = [[", ".join(line_settings) or "screen", "tolerates", "outcome", "loses to alone at"]]
         for line, line_runs in lines.items():
             counts = _count_attackers(line_runs, runs)
-            points = [*_measure_points(line_runs, counts, metric)]
+            gap_labels = {settings["byzantine"] for settings in gaps if locate(settings) == (panel, line)}
+            gap_counts = {_read_count(label, runs) for label in gap_labels}
+            verdicts = dict.fromkeys(gap_counts - {0}, _NOT_JUDGED)
+            for count in {*counts} - gap_counts - {0}:
+                attacked = [run for run, run_count in zip(line_runs, counts, strict=True) if run_count == count]
+                verdicts[count] = _judge_count(attacked, references)
+            points = [*_measure_points(line_runs, counts, metric, references)]
+            for point in points:
+                verdict = verdicts.get(point["byzantine"], "")
+                point |= {"broken": int(verdict == _BROKE), "verdict": verdict}
             capacity = _find_capacity(sweep, line_runs, counts, doubts)
-            rows.append([escape_controls(line), capacity, *_judge_line(points, line_runs)])
+            loss = next((str(point["byzantine"]) for point in points if point["mean"] > point["alone"]), "-")
+            rows.append([escape_controls(line), capacity, _describe_outcome(verdicts), loss])
+            outcomes |= {*verdicts.values()}
             records += [{"panel": panel, "line": line, "metric": name, "tolerates": capacity} | row for row in points]
         rows = [row if _has_baseline(records) else row[:-1] for row in rows]
         tables.append(f"{escape_controls(panel)}\n{format_aligned_rows(rows)}".lstrip("\n"))
         axes.set(xlabel="Byzantine ranks", ylabel=escape_label(f"{name}, worst attack"))
         _draw_panel(axes, [record for record in records if record["panel"] == panel], records, grid.has_baseline)
+        if metric in RATES:
+            canvas.limit_to_rates(axes)
     canvas.add_legend(figure)
-    notes = _list_notes(sweep, records, " or ".join(criteria), doubts)
+    notes = _list_notes(sweep, records, outcomes, doubts)
     text = "".join(f"{wrap_to_terminal(escape_controls(note), '  ')}\n" for note in notes)
     return Chart(figure, records, " ".join([_KEY, *notes]), "\n\n".join([*tables, text]))
 
 
-def _judge_line(points: Records, runs: Sequence[Result]) -> tuple[str, str]:
-    """Return where a line broke, if it did, and the first count at which it is worse than learning alone."""
-    loss = next((str(point["byzantine"]) for point in points if point["mean"] > point["alone"]), "-")
-    outcome = "no attack acted"
-    if points and any(run.share and not run.powerless for run in runs):
-        outcome = f"withstood these attacks up to {points[-1]['byzantine']}"
-    if any(np.isnan(point["reference"]) for point in points):
-        outcome = "not judged: no value without attack"
-    return next((f"broke at {point['byzantine']}" for point in points if point["broken"]), outcome), loss
+def _list_gaps(sweep: Sweep) -> list[Mapping[str, str]]:
+    """Return the settings of each included run that has failed or is missing."""
+    runs = (*sweep.grid.list_missing(sweep.results), *(run.settings for run in sweep.results if run.failed))
+    return [run for run in runs if all(run[name] in labels for name, labels in sweep.layout.where.items())]
+
+
+def _judge_count(runs: Sequence[Result], references: Mapping[int, Ranks]) -> str:
+    """Return the worst verdict on the attacks of one count. ``references`` has the unattacked ranks by a run's id."""
+    if not all(references[id(run)] for run in runs):
+        return _NOT_JUDGED
+    if not all(run.ranks for run in runs):
+        return _BROKE
+    metric = choose_metric(runs, "")[0]
+    seeds_by_threat = defaultdict[str, list[Result]](list)
+    for run in runs:
+        seeds_by_threat[_name_threat(run)].append(run)
+    verdicts = set()
+    for seeds in seeds_by_threat.values():
+        errors = np.array([_average_errors(run, references[id(run)], metric) for run in seeds]).T
+        level = judge_seeds([judge_harm(run, references[id(run)]) for run in seeds], *errors[:2].tolist())
+        error, unattacked, alone = errors.mean(axis=1)
+        has_no_gain = (
+            alone <= WORSE_THAN_ALONE_RATIO * error and min(error, unattacked) <= WORSE_THAN_ALONE_RATIO * alone
+        )
+        if level != "none":
+            verdicts.add(_BROKE if level == "harmful" else _UNCERTAIN)
+        elif any(extract_errors(run.ranks, "backdoor_success") for run in seeds):
+            verdicts.add(_NOT_JUDGED)
+        elif not all(run.powerless or not run.share for run in seeds):
+            verdicts.add(_NO_CREDIT if has_no_gain or any(map(_has_stopped_borrowing, seeds)) else _WITHSTOOD)
+    return min(verdicts, key=[_BROKE, _NOT_JUDGED, _UNCERTAIN, _NO_CREDIT, _WITHSTOOD].index, default=_NO_ATTACK)
+
+
+def _has_stopped_borrowing(run: Result) -> bool:
+    """Return whether half of a run's honest ranks used no honest message, or their last ones had no weight."""
+    trust = extract_errors(run.ranks, "trust_honest").values()  # These are 1 minus the trust.
+    return 2 * run.isolated >= len(run.ranks) or min(trust, default=0) > 1 - NEGLIGIBLE_WEIGHT
+
+
+def _describe_outcome(verdicts: Mapping[int, str]) -> str:
+    """Return how far a line withstood the attacks, the first count at which that is in doubt, and where it broke."""
+    counts = sorted(count for count, verdict in verdicts.items() if verdict != _NO_ATTACK)
+    other_counts = [count for count in counts if verdicts[count] != _WITHSTOOD]
+    if not other_counts:
+        return f"withstood these attacks up to {counts[-1]}" if counts else _NO_ATTACK
+    broken_counts = [count for count in counts if verdicts[count] == _BROKE]
+    clauses = [f"{verdicts[count]} at {count}" for count in sorted({other_counts[0], *broken_counts[:1]})]
+    if counts[0] < other_counts[0] and not broken_counts:
+        clauses.insert(0, f"withstood up to {counts[counts.index(other_counts[0]) - 1]}")
+    return "; ".join(clauses)
 
 
 def _has_baseline(records: Records) -> bool:
     return not all(np.isnan(record["alone"]) for record in records)
 
 
-def _list_notes(sweep: Sweep, records: Records, criterion: str, doubts: Sequence[str]) -> list[str]:
+def _list_notes(sweep: Sweep, records: Records, outcomes: set[str], doubts: Sequence[str]) -> list[str]:
     """Return the meanings of the table's columns, the reasons for doubt, and the setup."""
-    grid, results, layout, _ = sweep
+    grid, results = sweep.grid, sweep.included
     attacks = dict.fromkeys(run.settings["attack"] for run in results if "attack" in run.settings)
-    missing_runs = [
-        run for run in grid.list_missing(results) if all(run[name] in labels for name, labels in layout.where.items())
-    ]
-    gap_count = len(missing_runs) + sum(run.failed for run in results)
-    has_references = all(find_unattacked_ranks([run for run in results if run.ranks]))
+    gap_count = len(_list_gaps(sweep))
     return [
         "tolerates: the Byzantine ranks, anywhere in this graph, whose influence on one round the screen bounds. An "
         "open budget follows the count, and the largest is taken.",
-        f"broke: under the worst attack a run diverged, or the mean {criterion} over all honest ranks, compared with "
-        f"the same ranks without attack{', or else alone, or else with fewest attackers' * (not has_references)}.",
+        *(f"{verdict}: {meaning}" for verdict, meaning in _MEANINGS.items() if verdict in outcomes),
         *["loses to alone: its mean is higher, whether or not by chance."] * _has_baseline(records),
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
-        *[f"A screen may break earlier, since runs have failed or are missing: {gap_count}."] * bool(gap_count),
+        *[f"Runs that have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
         *condense_notes([*describe_setup(results, grid.over), *describe_comparison(results, results)]),
     ]
@@ -134,40 +205,49 @@ def _list_notes(sweep: Sweep, records: Records, criterion: str, doubts: Sequence
 
 def _count_attackers(runs: Sequence[Result], panel_runs: Sequence[Result]) -> list[int]:
     """Return the number of Byzantine ranks of each run. One that diverged has not stored it, but others may have."""
-    size = max(len(run.tasks) for run in panel_runs)
-    stored_counts = {run.settings["byzantine"]: round(run.share * len(run.tasks)) for run in panel_runs if run.share}
-
-    def count(run: Result) -> int:
-        if run.ranks or (run.setup and "byzantine" not in run.setup):
-            return round(run.share * len(run.tasks))
-        label = run.settings["byzantine"]
-        try:
-            return stored_counts.get(label) or parse_count(label).resolve(size)
-        except ConfigError:  # The label lists ranks.
-            return len(label.strip(",").split(","))
-
-    return [*map(count, runs)]
+    return [
+        round(run.share * len(run.tasks))
+        if run.ranks or (run.setup and "byzantine" not in run.setup)
+        else _read_count(run.settings["byzantine"], panel_runs)
+        for run in runs
+    ]
 
 
-def _measure_points(runs: Sequence[Result], counts: Sequence[int], metric: str) -> Iterator[dict[str, Any]]:
+def _read_count(label: str, panel_runs: Sequence[Result]) -> int:
+    """Return the number of Byzantine ranks that a value of ``byzantine`` means in a panel."""
+    if run := next((run for run in panel_runs if run.share and run.settings["byzantine"] == label), None):
+        return round(run.share * len(run.tasks))
+    try:
+        return parse_count(label).resolve(max(len(run.tasks) for run in panel_runs))
+    except ConfigError:  # The label lists ranks.
+        return 0 if label == "none" else len(label.strip(",").split(","))
+
+
+def _name_threat(run: Result) -> str:
+    return ", ".join(run.settings[name] for name in reversed(THREAT_SETTINGS) if name in run.settings)
+
+
+def _average_errors(run: Result, unattacked: Ranks, metric: str) -> list[float]:
+    """Return the mean error of a run's honest ranks: in the run, without attack and alone. It is NaN if unknown."""
+    sides = (extract_errors(ranks, metric) for ranks in (run.ranks, unattacked, run.alone))
+    errors = [[error for rank, error in side.items() if rank in run.ranks or not run.ranks] for side in sides]
+    means = [float(np.mean(values or np.nan)) for values in errors]
+    return [means[0] if run.ranks else np.inf, *means[1:]]
+
+
+def _measure_points(
+    runs: Sequence[Result], counts: Sequence[int], metric: str, references: Mapping[int, Ranks]
+) -> Iterator[dict[str, Any]]:
     """Yield the error under the worst attack for each count of attackers, in rising order."""
     samples = defaultdict[int, dict[str, dict[int, list[float]]]](lambda: defaultdict(dict))
-    fewest = {run.seed: run.ranks for _, run in sorted(zip(counts, runs, strict=True), key=lambda pair: -pair[0])}
-    for run, count, unattacked in zip(runs, counts, find_unattacked_ranks(runs), strict=True):
-        sides = (
-            extract_errors(ranks, metric)
-            for ranks in (run.ranks, unattacked or run.alone or fewest[run.seed], run.alone)
-        )
-        errors = [[error for rank, error in side.items() if rank in run.ranks or not run.ranks] for side in sides]
-        if errors[0] or not run.ranks:  # A metric such as a backdoor's success exists only in some runs.
-            threat = ", ".join(run.settings[name] for name in reversed(THREAT_SETTINGS) if name in run.settings)
-            means = [float(np.mean(values or np.nan)) for values in errors]
-            samples[count][threat][run.seed] = [means[0] if run.ranks else np.inf, *means[1:]]
+    for run, count in zip(runs, counts, strict=True):
+        errors = _average_errors(run, references[id(run)], metric)
+        if not np.isnan(errors[0]):  # A metric such as a backdoor's success exists only in some runs.
+            samples[count][_name_threat(run)][run.seed] = errors
     for count, threats in sorted(samples.items()):
         seeds = {threat: np.array([*sample.values()]).T for threat, sample in threats.items()}
         worst = max(seeds, key=lambda threat: seeds[threat][0].mean())
         mean, reference, alone = map(float, seeds[worst].mean(axis=1))
-        limit = reference + (_BREAKING_RISE if metric in RATES else abs(reference))
         yield {
             "byzantine": count,
             "mean": mean,
@@ -177,7 +257,6 @@ def _measure_points(runs: Sequence[Result], counts: Sequence[int], metric: str) 
             "reference": reference,
             "alone": alone,
             "diverged": int(mean == np.inf),
-            "broken": int(mean == np.inf or mean > limit),
         }
 
 
@@ -220,7 +299,9 @@ def _draw_panel(axes: Axes, records: Records, all_records: Records, has_baseline
         x, y, spread = np.array([[point[key] for point in points] for key in ("byzantine", "mean", "spread")], float)
         capacity = points[0]["tolerates"] if points else ""
         is_tolerated = x <= (int(capacity) if capacity.isdecimal() else np.inf if capacity == "any" else 0)
-        x += 0.03 * (counts[-1] - counts[0]) * (index - (len(lines) - 1) / 2) / len(lines)  # No line hides another.
+        x += (
+            0.03 * (counts[-1] - counts[0] or 10) * (index - (len(lines) - 1) / 2) / len(lines)
+        )  # No line hides another.
         style: dict[str, Any] = {"color": COLOURS[index % len(COLOURS)], "lw": 1.3, "ms": 4, "clip_on": False}
         marker = "osD^vPX"[index % 7]
         is_off = y > ceiling
@@ -247,4 +328,6 @@ def _draw_panel(axes: Axes, records: Records, all_records: Records, has_baseline
         axes.plot(*zip(*sorted(baselines.items()), strict=True), **canvas.ALONE_LINE)
     axes.set_ylim(max(bottom, min(low, 0)), top or 1)
     axes.set_xticks(counts[:: 1 + len(counts) // 13])
+    if len(counts) == 1:
+        axes.set_xlim(counts[0] - 0.5, counts[0] + 0.5)
     canvas.style_axes(axes)

@@ -25,7 +25,7 @@ CHART_TITLES = {"breakdown": "Breakdown", "spectral-gap": "Cost by the spectral 
 
 
 class Sweep(NamedTuple):
-    """The study that a chart shows. ``results`` has only the runs that the layout includes."""
+    """The study that a chart shows."""
 
     grid: Grid
     """Its ``settings`` lack the runs that cannot be planned again, as after a result was pickled."""
@@ -33,6 +33,11 @@ class Sweep(NamedTuple):
     layout: Layout
     folder: Path | None = None
     """The folder of the study. It is None in Python, where the user's code may run again."""
+
+    @property
+    def included(self) -> list[Result]:
+        """The runs that the layout includes."""
+        return [*filter(self.layout.includes, self.results)]
 
 
 class Chart(NamedTuple):
@@ -64,5 +69,5 @@ def make_chart(kind: str, sweep: Sweep, width: int = 0) -> Chart:
 
     module = import_module(f"dmtl.study._plots._{kind.replace('-', '_')}")
     with rc_context(PAPER_STYLE):
-        chart: Chart = module.draw_chart(sweep._replace(results=[*filter(sweep.layout.includes, sweep.results)]), width)
+        chart: Chart = module.draw_chart(sweep, width)
     return chart

@@ -91,7 +91,7 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
     is_other = is_other_release(sweep.grid.release)
     guard = guard_imports(partial(admit_stored_code, settings_file=folder / GRID_FILE)) if folder else nullcontext()
     with guard, np.errstate(all="ignore"):
-        for result in sweep.results:
+        for result in sweep.included:
             values = {name: result.settings[name] for name in varied_settings}
             labels = {name: value if value[:1].isalpha() else f"{name} {value}" for name, value in values.items()}
             graph = ", ".join(labels.pop(name) for name in _GRAPH_SETTINGS if name in labels)
