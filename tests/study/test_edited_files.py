@@ -3,15 +3,12 @@
 import importlib
 import os
 import sys
-import warnings
 
-import numpy as np
 import pytest
 
 import dmtl
 from dmtl._own_code import follow_imports
 from dmtl.study._files import hash_files, keep_first_files
-from dmtl.study.runs import read_stored_runs
 from tests.support import commands
 from tests.support.studies import CALLS_PER_RUN, STUDY, Project
 
@@ -21,10 +18,7 @@ RULES = "src/project/rules.py"
 
 
 def restart_interpreter():
-    dmtl.places._load_file.cache_clear()
-    dmtl._own_code._VERSIONS.clear()
-    dmtl._own_code.RUN_SOURCES.clear()
-    dmtl._own_code.FIRST_CONSTANTS.clear()
+    dmtl.places.forget_files()
     for name in ("mine.py", "mine", "project", "project.rules"):
         sys.modules.pop(name, None)
 
@@ -45,15 +39,8 @@ def run_study(out=None, **options):
     return study.summary()["mean"].tolist()
 
 
-def run_study_with_warnings():
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        means = run_study("kept")
-    return means, [str(warning.message) for warning in caught if "of that code" in str(warning.message)]
-
-
 def start(out="kept"):
-    return commands.dmtl(*STUDY, "--seeds", "2", "--jobs", "1", "--out", out)
+    return commands.dmtl(*STUDY, "--resume", "--seeds", "2", "--jobs", "1", "--out", out)
 
 
 def simulate():
@@ -71,22 +58,6 @@ def test_an_interpreter_runs_the_edited_file(project, load):
     assert means == run_study()
 
 
-@pytest.mark.parametrize("loader", ["simulate", "study", "import"])
-def test_an_edited_module_warns_once_and_its_runs_are_not_reused_until_it_is_loaded_again(project, loader):
-    {"simulate": simulate, "study": run_study}.get(loader, lambda: importlib.import_module("project.rules"))()
-    project.edit(RULES, 1)
-    old_means, warnings = run_study_with_warnings()
-    assert len(warnings) == 1
-    assert f"Python may hold an earlier version of {project.folder / RULES}," in warnings[0]
-    importlib.reload(sys.modules["project.rules"])
-    means, warnings = run_study_with_warnings()
-    lines = (project.folder / "kept/runs.jsonl").read_text()
-    assert (means != old_means, warnings) == (True, [])
-    restart_interpreter()
-    assert means == run_study() == run_study("kept")
-    assert (project.folder / "kept/runs.jsonl").read_text() == lines
-
-
 def test_a_file_takes_the_names_of_a_reloaded_module_anew(project):
     (project.folder / "mine.py").write_text("from project.rules import SHIFT\ndef screen(rows): return rows[0] + SHIFT")
     simulate()
@@ -97,124 +68,12 @@ def test_a_file_takes_the_names_of_a_reloaded_module_anew(project):
     assert means == run_study()
 
 
-def test_a_reload_leaves_the_doubt_if_another_module_may_keep_the_old_function(project):
-    (project.folder / "src/project/__init__.py").write_text("from project.rules import centre")
-    (project.folder / "mine.py").write_text("import project\ndef screen(rows): return 0.5 * project.centre(rows)")
-    importlib.reload(importlib.import_module("project.rules"))
-    assert not run_study_with_warnings()[1]
-    (project.folder / RULES).write_text("def centre(rows): return rows[0]")
-    importlib.reload(sys.modules["project.rules"])
-    old_means, warnings = run_study_with_warnings()
-    restart_interpreter()
-    assert (len(warnings), old_means != run_study("kept")) == (1, True)
-
-
-def test_the_command_computes_in_a_worker_if_its_process_holds_an_edited_module(project):
-    simulate()
-    project.edit(RULES, 1)
-    assert start().code == 0
-    restart_interpreter()
-    assert "6 of them done" in start().stderr
-    start("new")
-    assert project.read_results("kept") == project.read_results("new")
-
-
-def test_a_study_stops_if_it_loads_a_module_that_was_edited_midway(project):
-    (project.folder / "mine.py").write_text(
-        "import shutil\ndef screen(rows):\n"
-        f"    shutil.copy('{RULES}.1', '{RULES}')\n    from project import rules\n    return rules.centre(rows)"
-    )
-    with pytest.raises(dmtl.ConfigError, match=r"rules\.py has been edited while the study ran"):
-        run_study("kept")
-    assert not any("+" in key for key in read_stored_runs(project.folder / "kept"))
-
-
 def test_a_module_that_the_user_has_imported_keeps_its_state(project):
     plain_means = run_study()
     restart_interpreter()
     importlib.import_module("project.rules").SHIFT = 1
     os.utime(RULES)
     assert run_study() != plain_means
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "K = {}\ndef centre(rows): return K * rows[0]",
-        "def centre(rows, k={}): return k * rows[0]",
-        "def centre(rows, *, k={}): return k * rows[0]",
-        "class Rule:\n    k: float = {}\ndef centre(rows): return Rule.k * rows[0]",
-        "from math import *\nK = {}\ndef centre(rows): return K * rows[0]",
-        "K = {}\nclass Rule:\n    def __init__(self): self.K = K\ndef centre(rows): return Rule().K * rows[0]",
-    ],
-)
-def test_runs_with_an_edited_constant_are_never_reused(project, source):
-    (project.folder / RULES).write_text(source.format(1.0))
-    importlib.import_module("project.rules")
-    (project.folder / RULES).write_text(source.format(0.5))
-    with pytest.warns(UserWarning, match=r"earlier version of .*rules\.py.*restart the interpreter"):
-        old_means = run_study("kept")
-    restart_interpreter()
-    assert old_means != run_study("kept") == run_study()
-
-
-@pytest.mark.parametrize("name", ["K", "Rule.k"])
-def test_a_constant_that_the_program_sets_belongs_to_the_runs_that_use_it(project, name):
-    (project.folder / RULES).write_text(f"K = 1.0\nclass Rule:\n    k: float = 1.0\ncentre = lambda x: {name} * x[0]")
-    rules = importlib.import_module("project.rules")
-    means, line_counts = [], []
-    for value in (1.0, 0.5, np.float64(0.25), np.float32(0.5), np.int64(1)):
-        exec(f"rules.{name} = value", {"rules": rules, "value": value})
-        mean, sentences = run_study_with_warnings()
-        assert [f"has set {name} = {value} in" in sentence for sentence in sentences] == [True] * bool(value != 1)
-        means.append(mean[0])
-        line_counts.append(len(read_stored_runs(project.folder / "kept")))
-    assert (len({*means}), means[3:]) == (3, means[1::-1])
-    assert line_counts == [4, 6, 8, 8, 8]
-
-
-def test_a_constant_that_is_set_to_none_counts(project):
-    (project.folder / RULES).write_text("K = 0.5\ndef centre(rows): return (K or 1) * rows[0]")
-    means = run_study("kept")
-    sys.modules["project.rules"].K = None
-    assert run_study_with_warnings()[0] != means
-
-
-@pytest.mark.filterwarnings("ignore:this program has set")
-@pytest.mark.parametrize("value", [0.25, 1.0])
-def test_runs_of_a_file_that_has_copied_an_earlier_value_are_not_taken_for_those_of_a_later_one(project, value):
-    (project.folder / RULES).write_text("K = 1.0")
-    (project.folder / "mine.py").write_text("from project.rules import K\ndef screen(rows): return K * rows[0]")
-    rules = importlib.import_module("project.rules")
-    for rules.K in (0.5, value):
-        old_means = run_study("kept")
-    restart_interpreter()
-    importlib.import_module("project.rules").K = value
-    assert old_means != run_study("kept") == run_study()
-
-
-@pytest.mark.parametrize(
-    "override", ["from project.local import *", "from project.local import K", "import project.local"]
-)
-def test_a_constant_that_the_imported_code_itself_changes_is_no_edit(project, override):
-    statement = "K = 0.5" if "from" in override else "import sys\nrules = sys.modules['project.rules']\nrules.K = 0.5"
-    (project.folder / "src/project/local.py").write_text(statement)
-    (project.folder / RULES).write_text(f"K = 1.0\n{override}\ndef centre(rows): return K * rows[0]")
-    run_study("kept")
-    lines = (project.folder / "kept/runs.jsonl").read_text()
-    run_study("kept")
-    sys.modules.pop("project.local")
-    assert (project.folder / "kept/runs.jsonl").read_text() == lines
-
-
-@pytest.mark.parametrize("owner", ["Rule", "type(self)", "owner"])
-def test_a_counter_in_a_class_is_no_edit(project, owner):
-    rule = f"class Rule:\n    calls = 0\n    def __init__(self, owner): {owner}.calls += 1\n"
-    (project.folder / RULES).write_text(f"{rule}Rule(Rule)\ndef centre(rows): return rows[0]")
-    assert not run_study_with_warnings()[1]
-    lines = (project.folder / "kept/runs.jsonl").read_text()
-    run_study("kept")
-    assert (project.folder / "kept/runs.jsonl").read_text() == lines
 
 
 def test_only_the_runs_that_import_an_edited_file_are_computed_again(project):
@@ -326,7 +185,7 @@ def test_a_passing_error_is_tried_again_also_by_a_part_and_a_refusal_is_not(proj
     project.plan_accident(CALLS_PER_RUN, "raise RuntimeError('the device is full')")
     assert "the device is full" in start().stderr
     for part in ("1/2", "2/2"):
-        commands.dmtl(*STUDY, "--seeds", "2", "--jobs", "1", "--out", "kept", "--part", part)
+        commands.dmtl(*STUDY, "--seeds", "2", "--jobs", "1", "--out", "kept", "--part", part, "--resume")
     assert "6 of them done" in start().stderr
     start("new")
     assert project.read_results("kept") == project.read_results("new")

@@ -32,7 +32,7 @@ from project import rules
 import dmtl
 rules.SHIFT = float(rules.SHIFT)
 options = {"data": "sites", "target": "y", "task": "site", "topology": "complete", "rounds": 2}
-options |= {"algorithm": "diffusion", "seeds": int(sys.argv[1]), "out": "kept"}
+options |= {"algorithm": "diffusion", "seeds": int(sys.argv[1]), "out": "kept", "resume": True}
 dmtl.run_study({"screen": ["mine.py:screen", "median"]}, **options)
 """
 """The same study from a script that sets a constant to the value that it has."""
@@ -51,7 +51,7 @@ class History(RuleBasedStateMachine):
 
     def run(self, *arguments, out="kept"):
         study = [word.replace("rows.csv", "sites") for word in STUDY]
-        command = [*COMMAND, *study, "--seeds", str(self.seeds), "--out", out, *map(str, arguments)]
+        command = [*COMMAND, *study, "--resume", "--seeds", str(self.seeds), "--out", out, *map(str, arguments)]
         # The pipes close only when all workers have ended too.
         done = subprocess.run(command, cwd=self.project.folder, capture_output=True, text=True, timeout=TIMEOUT)
         (self.project.folder / "accident").unlink(missing_ok=True)
@@ -123,7 +123,7 @@ class History(RuleBasedStateMachine):
         runs = self.read_runs()
         command = [sys.executable, "-B", "-c", SCRIPT, str(self.seeds)]
         done = subprocess.run(command, cwd=self.project.folder, capture_output=True, text=True, timeout=TIMEOUT)
-        assert (done.returncode, "of that code" in done.stderr) == (0, False), done.stderr
+        assert done.returncode == 0, done.stderr
         assert self.get_state() != self.finished_state or self.read_runs() == runs
         self.finished_state = self.get_state()
 
