@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Result", "simulate"]
 
-_DEFAULTS = {"weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
+_DEFAULTS = {"weights": "auto", "dtype": "auto", "stop": "", "rounds": 0, "eval_every": 0}
 """The default arguments of ``simulate``. A setting with such a value counts as unstated, so the planner may choose it.
 """
 _TASK_OPTIONS = ("twin", "truthful_scales", "equal_screens")
@@ -227,7 +227,7 @@ def simulate(
     time_varying: TimeVarying | str | None = None,
     compressor: Compressor | str | None = None,
     seed: int = 0,
-    dtype: Literal["float64", "float32"] = "float64",
+    dtype: Literal["auto", "float64", "float32"] = "auto",
     states: Sequence[NodeState] | None = None,
     force: bool = False,
     personalise: bool | None = None,
@@ -272,7 +272,7 @@ def simulate(
     stop : str, optional
         A stopping criterion, such as ``"settled=0.1%"``, ``"gap=1e-6"`` or ``"held_out_error=0.1"``.
     every : int, default=0
-        The rounds between two evaluations. With 0, there are about fifty evaluations in all.
+        The rounds between two evaluations. With 0, there are 20 to 60 evaluations in all.
     curves : bool, default=True
         Whether to record learning curves. With False, the history is empty, and a run without `data` is faster.
     weights : str, default="auto"
@@ -285,8 +285,8 @@ def simulate(
         The compression of messages.
     seed : int, default=0
         The seed of all random choices.
-    dtype : {"float64", "float32"}, default="float64"
-        The precision of models and messages.
+    dtype : {"auto", "float64", "float32"}, default="auto"
+        The precision of models and messages. "auto" is float32 if the loss is a neural network, and otherwise float64.
     states : sequence of NodeState, optional
         The states of an earlier `Result`, to continue that run for `rounds` more rounds. It excludes `data`.
     force : bool, default=False

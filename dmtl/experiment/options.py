@@ -247,13 +247,13 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option("--name", metavar="NAME", help="The beginning of that new folder's name. Default: run."),
         click.option("--overwrite/--no-overwrite", default=None, help="Replace existing results."),
         click.option(
-            "--eval-every", type=int, metavar="ROUNDS", help="Rounds between evaluations. Default: about 50 in a run."
+            "--eval-every", type=int, metavar="ROUNDS", help="Rounds between evaluations. Default: 20 to 60 a run."
         ),
         click.option("--seed", type=int, help="Seed of the run, also for your own attacks and screens. Default: 0."),
         click.option(
             "--dtype",
             type=click.Choice(["float64", "float32"]),
-            help="Precision of models and messages. Default: float64.",
+            help="Precision of models and messages. Default: float32 for neural networks, else float64.",
         ),
     ],
     "Links, late and lost ranks": [

@@ -49,7 +49,7 @@ class Torch(RidgeSettings, Rescalable):
     without axes; of one row it is that row's loss. Models start as the module does, drawn from the run's seed, the
     same on all ranks. The layers are the module's children by their names, so that any of them can be private.
 
-    It computes in single precision: with ``--dtype float32`` messages have the same precision and half the length.
+    It computes in single precision, whatever the ``--dtype`` of models and messages.
     Dropout is active in gradients on mini-batches, with the round's random stream; without ``batch`` and for all
     metrics modules are in evaluation mode. BatchNorm takes mean and variance of the batch in gradients, and else of the
     rank's own training rows at the present parameters; messages do not contain them. Other running statistics are

@@ -63,21 +63,21 @@ def test_samples_estimate_the_curve_and_leave_the_results(settings):
     sampled = run(**settings)
     full = run(**settings, eval_every=int(sampled.history["round"][1]))
     assert "sampled_rows" not in full.history
-    assert (sampled.history["sampled_rows"][:-1] == 200).all()
+    assert (sampled.history["sampled_rows"][:-1] == 100).all()
     assert not sampled.history["sampled_rows"][-1].any()
     assert all(np.array_equal(one.x, other.x) for one, other in zip(sampled.states, full.states, strict=True))
     assert all(np.array_equal(sampled.history[name][-1], values[-1]) for name, values in full.history.items())
-    assert 0 < np.abs(sampled.history["test_error"] - full.history["test_error"]).max() < 3 * 0.035
+    assert 0 < np.abs(sampled.history["test_error"] - full.history["test_error"]).max() < 3 * 0.05
     assert sampled.falling == full.falling != ""
 
 
-def test_a_default_run_has_eleven_points_for_a_fifth_of_its_work(monkeypatch):
+def test_a_default_run_has_twenty_one_points_for_a_fifth_of_its_work(monkeypatch):
     evaluated = []
     outputs = TorchModel.compute_outputs
     monkeypatch.setattr(
         TorchModel, "compute_outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x)
     )
-    assert run(task="cnn", rounds=0).history["round"].tolist() == list(range(0, 301, 30))
+    assert run(task="cnn", rounds=0).history["round"].tolist() == list(range(0, 301, 15))
     assert sum(evaluated) <= (sum(evaluated) + 2 * 3 * 300 * 64) / 5
 
 
@@ -90,7 +90,7 @@ def test_an_unfinished_run_says_that_its_error_is_sampled_and_resumes_with_the_s
     call("run --resume run")
     (summary,), warnings = compare_runs([read_run("run")])
     assert "scored on samples" not in " ".join(warnings)
-    assert summary.series.sampled_rows[-2:] == (200, 0)
+    assert summary.series.sampled_rows[-2:] == (100, 0)
     assert summary.series.error == pytest.approx(run(task="mlp:batch=64").history["test_error"].mean(axis=1))
 
 
@@ -103,7 +103,7 @@ def test_a_run_that_halts_at_a_death_scores_its_final_models_on_all_rows():
         outcome = runner.finish()
     shorter = run(task="mlp:batch=64", rounds=45)
     assert (outcome.reason, outcome.history["round"][-1]) == ("death", 45)
-    assert outcome.history["sampled_rows"][-2:, 0].tolist() == [200, 0]
+    assert outcome.history["sampled_rows"][-2:, 0].tolist() == [100, 0]
     assert np.array_equal(outcome.history["test_error"][-1], shorter.history["test_error"][-1])
 
 
@@ -113,7 +113,7 @@ def test_a_short_study_has_curves_and_marks():
     call(f"study {options} --over algorithm=diffusion,laplacian --out study")
     assert all(cell["unconverged"] for cell in json.loads(call("report study --format json"))["cells"])
     call("report study --plot convergence --figure figure.svg")
-    assert pd.read_csv("figure.csv").query("line == 'diffusion'").sampled_rows.tolist() == [200] * 6 + [0]
+    assert pd.read_csv("figure.csv").query("line == 'diffusion'").sampled_rows.tolist() == [100] * 20 + [0]
     caption = " ".join(Path("figure.txt").read_text().split())
-    assert "samples of 200 rows a rank" in caption
+    assert "samples of 100 rows a rank" in caption
     assert "Not converged" in caption
