@@ -93,10 +93,13 @@ class Pool:
     """The rounded range of all ranks' pixels in the units of ``x``, or None if it is unknown or there are no images."""
     positions: tuple[int, ...] = ()
     """The index of each task in the data, which seeds the draw of its test rows. If this is empty, the rank is used."""
+    folds: NDArray[np.int64] | None = None
+    """The fold (m,) of each row, if this is one of several runs that each hold out a fold."""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""
-        columns = {name: getattr(self, name) for name in ("x", "y", "task", "group", "test", "weights", "exposure")}
+        names = ("x", "y", "task", "group", "test", "weights", "exposure", "folds")
+        columns = {name: getattr(self, name) for name in names}
         return replace(self, **{name: column[rows] for name, column in columns.items() if column is not None})
 
     @property

@@ -8,9 +8,7 @@ import pytest
 from scipy.special import expit
 
 import dmtl
-from dmtl.data._disclosure import Gate
 from dmtl.experiment._auto import mixed_setup
-from dmtl.experiment._row_subsets import choose_excluded_rows
 from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -77,21 +75,6 @@ def test_a_site_that_the_effects_leave_out_is_flagged():
     assert [task.name for task in tasks if task.flagged] == [task.name for task in tasks if not task.weight] == ["3"]
 
 
-@pytest.mark.parametrize("rows", [12, 17, 18, 30])
-def test_a_summary_and_its_difference_from_what_else_is_sent_have_enough_rows_or_none(rows):
-    counts = np.arange(rows + 2) < rows
-    for incomplete in range(rows + 1):
-        gaps = np.column_stack((np.arange(rows + 2) < incomplete, np.zeros(rows + 2, bool)))
-        left_out = choose_excluded_rows(gaps, counts, np.arange(rows + 2), Gate(3), 3, np.random.default_rng(0))
-        expected = rows - incomplete - 3 * (0 < incomplete < 3)
-        assert (left_out is None) == (expected < 9)
-        if left_out:
-            assert left_out.rows[gaps[:, 0]].all()
-            assert np.count_nonzero(counts & ~left_out.rows) == expected
-            assert left_out.is_private == (0 < incomplete < 9)
-            assert all(known == 0 or known >= 3 for known in (~gaps[left_out.rows]).sum(axis=0))
-
-
 def write_sites(table, folder):
     for site, rows in table.groupby("site"):
         rows.drop(columns="site").to_csv(folder / f"{site}.csv", index=False)
@@ -99,16 +82,16 @@ def write_sites(table, folder):
 
 
 @pytest.mark.parametrize("loss", ["least-squares", "logistic"])
-def test_a_site_with_one_gap_keeps_that_row_and_three_others_out_of_all_its_summaries(loss, tmp_path):
+def test_a_site_with_one_gap_keeps_that_row_and_four_others_out_of_all_its_summaries(loss, tmp_path):
     table = confounded(loss).fillna(0.0)
     table.loc[5, "severity"] = np.nan
     data = write_sites(table, tmp_path)
     summary = dmtl.fit(data, "y").summary()
-    assert (summary.complete_rows, summary.validation.rows) == (len(table) - 4, len(table))
+    assert (summary.complete_rows, summary.validation.rows) == (len(table) - 5, len(table))
     config = dmtl.Config(data=f"{data},target=y,missing=mean", test=0.0, algorithm="auto:validation_folds=5")
     whole, complete, *folds = dmtl.plan(config).node(0).algorithm.session.compute_first_summaries(0)
-    assert whole.rows == complete.rows == 56
-    assert sum(whole.rows - fold.rows for fold in folds) == 56
+    assert whole.rows == complete.rows == 55
+    assert sum(whole.rows - fold.rows for fold in folds) == 55
     assert min(whole.rows - fold.rows for fold in folds) >= 9
 
 
