@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import networkx as nx
 import numpy as np
 from numpy.typing import NDArray
 
@@ -103,6 +102,8 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
 
 def _lay_out_run(run: Run) -> Positions:
     """Return the positions of the ranks as ``dmtl topology`` draws them, or a spring layout without config.toml."""
+    import networkx as nx  # A report without figures need not load it.
+
     graph = nx.Graph()
     graph.add_nodes_from(range(run.size))
     graph.add_edges_from((source, rank.rank) for rank in run.ranks for source in rank.sources)
