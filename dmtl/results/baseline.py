@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core._observations import LINEAR_LOSSES
-from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.scales import is_scale_part_of_model
+from dmtl.experiment.config import NEURAL_LOSSES
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.results.report.reader import format_spec
 
