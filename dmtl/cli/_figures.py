@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dmtl._inputs.text import join_first_items
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import ConfigError
-from dmtl.results.folder import translate_write_errors
+from dmtl.results.outputs import check_outputs
 from dmtl.results.report._canvas import (
     PAPER_STYLE,
     check_suffix,
@@ -182,15 +182,12 @@ class Request(NamedTuple):
     ) -> Plot:
         """Draw one figure, write it to ``paths`` with its numbers and caption, and return it.
 
-        If ``is_limited``, drawing may take only a limited amount of time and memory. Raises ConfigError if the numbers
-        would replace a CSV file that belongs to no figure.
+        If ``is_limited``, drawing may take only a limited amount of time and memory. Raises ConfigError if it would
+        replace a file of the user's.
         """
         check_suffix(paths[0])
         csv_path = paths[0].with_suffix(".csv")
-        if csv_path.is_file():
-            with translate_write_errors(csv_path.parent), csv_path.open("rb") as csv_file:
-                if not csv_file.read(16).startswith(b"plot,panel,line,"):
-                    raise ConfigError(f"the figure's numbers would replace {csv_path}. Give another --figure or --out.")
+        check_outputs(path for path in (*paths, csv_path) if path != Path(self.figure))
         suffixes = [path.suffix for path in paths]
         with limit_resources(MAX_BYTES, _PAGE_SECONDS) if is_limited else nullcontext():
             plot = self._draw_plot(kind, sources, suffixes)

@@ -44,6 +44,7 @@ from dmtl.results._model.trained import (
     predict_rows,
 )
 from dmtl.results.folder import translate_write_errors
+from dmtl.results.outputs import check_outputs, list_run_files
 
 __all__ = ["print_predictions"]
 
@@ -73,6 +74,13 @@ def print_predictions(
     for note in get_file_notes(run):
         print_notice(note, warning=True)
     source = make_from_spec("data", {"encoding": encoding} | parse_file_spec(data))
+    if out:
+        inputs = [
+            source.place(0),
+            *source.files(len(run.tasks))[0].values(),
+            *list_run_files(Path(folder).expanduser()),
+        ]
+        check_outputs([Path(out).expanduser()], inputs, is_named=True)
     check_interval(run, interval, conformal)
     schema = run.facts.schema
     requested_columns = [*map(normalise_name, parse_names(keep))]

@@ -18,10 +18,11 @@ from dmtl.cli._console import format_count, print_notice, print_table
 from dmtl.cli.study import count_workers, measure_memory_share
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import to_json_value, translate_write_errors
+from dmtl.results.outputs import check_outputs
 from dmtl.results.report.formatting import format_number, wrap_to_terminal
 from dmtl.study._results import check_open, choose_open_folder
 from dmtl.study.published import STUDIES, Figure, Published, find_study
-from dmtl.study.runs import Done, compute_and_store_runs, is_machine_fault, read_stored_runs, show_progress
+from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, is_machine_fault, read_stored_runs, show_progress
 from dmtl.study.statistics import compute_mean_interval
 from dmtl.study.tables import format_aligned_rows, format_markdown_rows
 
@@ -55,8 +56,11 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     seed_count = seeds or (1 if quick else 5)
     if study.data and not data:
         raise ConfigError(f"{name!r} needs data that do not come with dmtl. Give --data PATH: {study.data.where}.")
+    names = [RESULTS_FILE, RUNS_FILE, DATA_FILE] if study.data else [RESULTS_FILE, RUNS_FILE]
+    check_outputs([folder / name for name in names], [Path(data).expanduser()])
     with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
+        (folder / RUNS_FILE).touch()
     digest = ""
     if study.data:
         study.data.prepare(Path(data).expanduser(), folder / DATA_FILE)

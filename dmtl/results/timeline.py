@@ -15,6 +15,7 @@ from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ResultsError
 from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.folder import translate_write_errors
+from dmtl.results.outputs import check_outputs, list_run_files
 
 __all__ = ["describe_time_shares", "read_timings", "write_timeline"]
 
@@ -26,6 +27,7 @@ def write_timeline(folder: Path, out: Path) -> int:
 
     https://docs.google.com/document/d/1CvAClvFfyA5R-PhYUmn5OOQtYMH4h6I0nSsKchNAySU describes the format.
     """
+    check_outputs([out], list_run_files(folder), is_named=out != folder / "timeline.json")
     hosts: list[str] = []
     events = [
         event

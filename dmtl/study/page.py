@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 
 from dmtl.results.folder import to_json_value, translate_write_errors
+from dmtl.results.outputs import check_outputs
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
 from dmtl.study._harm import find_unattacked_ranks, has_hidden_ruin
@@ -90,6 +91,7 @@ def write_page(
     text = TEMPLATE.read_text(encoding="utf-8").replace("DATA", data.replace("<", "\\u003c"), 1)
     text = text.replace("FIGURES", "\n".join(picture.as_html() for picture in pictures), 1)
     text = text.replace("<!--SUMMARY-->", format_html(table) if table else "", 1)
+    check_outputs([path])
     with translate_write_errors(path.parent):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")

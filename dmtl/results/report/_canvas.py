@@ -21,6 +21,7 @@ from numpy.typing import ArrayLike
 from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.results.outputs import check_outputs
 from dmtl.results.report.lettering import add_fallback_fonts, escape_label
 
 if TYPE_CHECKING:
@@ -185,11 +186,12 @@ def locate_caption(figure: Path) -> Path:
 def write_figure(files: Mapping[Path, bytes], caption: str) -> None:
     """Write the files of one figure, and its caption beside the first."""
     first_path = next(iter(files))
+    check_outputs([locate_caption(first_path)])
     with translate_write_errors(first_path.parent):
         first_path.parent.mkdir(parents=True, exist_ok=True)
         for path, content in {
-            **files,
             locate_caption(first_path): _CAPTION_PREFIX + f"{escape_controls(caption)}\n".encode(),
+            **files,  # They come last, since the caption shows that they are dmtl's.
         }.items():
             with open_atomically(path) as file:
                 file.write(content)

@@ -17,6 +17,7 @@ from dmtl._inputs.text import add_nodes
 from dmtl.core.errors import ConfigError
 from dmtl.results.files import MAX_CONFIG_BYTES
 from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.results.outputs import check_outputs
 from dmtl.results.report._fitted import Fitted
 from dmtl.results.report._names import name_data_and_graph
 from dmtl.results.report.answer import advise_on_baselines, describe_findings
@@ -95,11 +96,12 @@ def write_page(
     pictures = list(_make_model_pictures(fitted[:_MAX_DETAILED_RUNS]))
     pictures += _make_run_pictures(runs, summaries, table) if draws_runs else []
     html = _render_page(runs, summaries, table, warnings, [*pictures, *extra_pictures], fitted, subject)
+    check_outputs([folder / "report.html", *(folder / picture.file for picture in pictures)])
     with translate_write_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in (
-            *((picture.file, picture.content) for picture in pictures),
             ("report.html", html.encode()),
+            *((picture.file, picture.content) for picture in pictures),
         ):
             with open_atomically(folder / name) as file:  # A symlink in somebody else's folder may lead to any file.
                 file.write(content)
