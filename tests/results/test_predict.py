@@ -115,7 +115,7 @@ def test_names_are_escaped_for_each_format():
 def test_a_name_is_drawn_with_a_font_that_has_it_or_as_a_number():
     pytest.importorskip("matplotlib", reason="figures are drawn by the optional package matplotlib")
     from dmtl.results.report.figures import make_empty_figure, render_png
-    from dmtl.results.report.lettering import escape_label
+    from dmtl.results.report.lettering import _warn_once_of_missing_font, escape_label
 
     figure = make_empty_figure(2, 2)
     figure.add_subplot().set_xticks(
@@ -124,6 +124,8 @@ def test_a_name_is_drawn_with_a_font_that_has_it_or_as_a_number():
     assert render_png(figure)  # a missing glyph would be a warning, and so an error
     assert figure.axes[0].get_xticklabels()[0].get_text() == "\u306e"
     with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        assert escape_label("\U000e0fff", 3) == "3"
-    assert "no installed font" in str(caught[0].message)
+        _warn_once_of_missing_font.cache_clear()
+        for _ in range(2):
+            warnings.simplefilter("always")  # A change of the filters makes Python forget its warnings.
+            assert escape_label("\U000e0fff", 3) == "3"
+    assert ["no installed font" in str(warning.message) for warning in caught] == [True]

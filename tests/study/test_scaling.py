@@ -131,9 +131,15 @@ def test_a_doubtful_time_is_warned_of(options, warning):
 
 
 def test_wrong_requests_name_the_way_out():
-    assert "trust, scaling, breakdown, spectral-gap. For communication, give --along bytes" in " ".join(
-        dmtl("report", "run", "--plot", "speedup").stderr.split()
-    )
+    for options, ending in {
+        "--plot communication": "For communication, give --along bytes.",
+        "--plot brakedown": "Did you mean 'breakdown'?",
+        "--plot speedup": "scaling, breakdown, spectral-gap",
+        "--latex": "give --format latex.",
+    }.items():
+        hint = " ".join(dmtl("report", "run", *options.split()).stderr.split())
+        assert ending in hint
+        assert ("--along" in hint) == ("--along" in ending)
     advice = dmtl("study", "--over", "processes=1,2").stderr
     assert "mpirun -n $n" in advice
     assert "--plot scaling" in advice

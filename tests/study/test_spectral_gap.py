@@ -81,7 +81,9 @@ def test_a_run_that_cannot_be_repeated_is_not_drawn():
 
 def test_the_code_that_a_stored_study_names_runs_only_with_consent():
     Path("first.py").write_text("def screen(rows):\n    return rows[0]\n", "utf-8")
-    package.run_study({"topology": ["ring"]}, screen="first.py:screen", rounds=3, out="study", **SMALL)
+    package.run_study(
+        {"topology": ["ring"]}, algorithm="diffusion", screen="first.py:screen", rounds=3, out="study", **SMALL
+    )
     Path("second.py").write_text("open('ran', 'w').close()\n" + Path("first.py").read_text("utf-8"), "utf-8")
     grid = Path("study/study.json")
     grid.write_text(grid.read_text("utf-8").replace("first.py", "second.py"), "utf-8")
@@ -90,3 +92,21 @@ def test_the_code_that_a_stored_study_names_runs_only_with_consent():
     assert not Path("ran").exists()
     assert not dmtl(*command, "--trust-code").code
     assert Path("ran").exists()
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_report_finds_relative_data_and_stores_what_it_measures_in_this_release_s_study(is_old, monkeypatch):
+    x = np.random.default_rng(0).normal(size=(2, 80))
+    pd.DataFrame({"site": np.arange(80) % 4, "x": x[0], "y": x.sum(axis=0)}).to_csv("rows.csv", index=False)
+    options = "--data rows.csv --target y --task site --algorithm pdmm --over topology=ring,star --seeds 1 --jobs 1"
+    assert not dmtl("study", *options.split(), "--out", "runs/study").code
+    monkeypatch.chdir("runs")
+    if is_old:
+        grid = Path("study/study.json")
+        grid.write_text(json.dumps(json.loads(grid.read_text()) | {"release": "0.1.0"}))
+    first = dmtl("report", "study", "--plot", "spectral-gap", "--figure", "figure.svg")
+    assert pd.read_csv("figure.csv")["arrived"].tolist() == [1, 1]
+    assert len([*Path("study/curves").glob("*.arrival")]) == (0 if is_old else 2)
+    Path("../rows.csv").unlink()  # No run can be repeated now.
+    second = dmtl("report", "study", "--plot", "spectral-gap", "--figure", "figure.svg")
+    assert (second.stdout == first.stdout) != is_old

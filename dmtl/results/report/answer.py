@@ -11,7 +11,9 @@ from statistics import fmean
 
 from dmtl._inputs.text import add_nodes
 from dmtl.results._defence_table import Defence
+from dmtl.results._harm import average_deciding_aucs
 from dmtl.results._metric import describe_rarity
+from dmtl.results._verdict import list_influences
 from dmtl.results.baseline import (
     BEST_ALONE,
     advise_baseline,
@@ -130,6 +132,9 @@ def _describe_auc(summary: RunReport) -> list[str]:
     reason = (
         f"{describe_rarity(summary.minority_share or 0)}, so compare the AUC, which is {format_number(summary.auc)}"
     )
+    if summary.defence and (aucs := average_deciding_aucs(list_influences(summary.defence.ranks).values())):
+        twin = "with the attackers silent" if summary.defence.twin == "silent" else "without attack"
+        reason += f", and {format_number(aucs[1])} {twin}"
     if summary.auc_gain is None:
         return [reason]
     outcomes = tuple(replace(outcome, gain=outcome.auc_gain) for outcome in summary.scored_outcomes)

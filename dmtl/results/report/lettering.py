@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from dmtl._inputs.advice import is_command_line
 from dmtl._inputs.text import escape_controls
 
 if TYPE_CHECKING:
@@ -18,7 +20,6 @@ __all__ = ["add_fallback_fonts", "escape_label"]
 NO_FONT_WARNING = (
     "no installed font has the letters of some names, so figures show numbers; install one, such as Noto Sans CJK"
 )
-_WARNING_REGISTRY: dict[Any, int] = {}
 
 
 def escape_label(text: str, fallback: object = "") -> str:
@@ -29,14 +30,20 @@ def escape_label(text: str, fallback: object = "") -> str:
     """
     text = escape_controls(text)
     if missing_letters := {letter for letter in text if not letter.isascii() and _find_family(letter) is None}:
-        warnings.warn_explicit(
-            NO_FONT_WARNING, UserWarning, "dmtl", 0, registry=_WARNING_REGISTRY
-        )  # The warning is one line, and is shown once.
+        _warn_once_of_missing_font()
         text = str(fallback) or "".join(ascii(letter)[1:-1] if letter in missing_letters else letter for letter in text)
     # matplotlib sets a formula between dollar signs, and leaves out of a legend any label that begins with an
     # underscore.
     text = text.replace("$", r"\$")
     return f" {text}" if text.startswith("_") else text
+
+
+@cache
+def _warn_once_of_missing_font() -> None:
+    if is_command_line():
+        logging.getLogger(__name__).warning("dmtl: warning: %s", NO_FONT_WARNING)
+    else:
+        warnings.warn(NO_FONT_WARNING, stacklevel=1)
 
 
 def add_fallback_fonts(figure: Figure) -> Figure:

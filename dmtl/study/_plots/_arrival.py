@@ -10,23 +10,28 @@ nearby minimiser if there are several. The second has no stopping criterion, and
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from statistics import fmean
 from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
 
-from dmtl.core.errors import ConfigError, DivergedError
+from dmtl._inputs.files import read_text
+from dmtl.core.errors import ConfigError, DivergedError, ResultsError
 from dmtl.core.types import Mat
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.topology import compute_second_eigenvalue
+from dmtl.results.folder import open_atomically, translate_write_errors
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer
 from dmtl.runtime.runner import Runner
+from dmtl.study._plots.course import CURVES_FOLDER
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective, name_base_method
 from dmtl.study._plots.sources import WITHOUT_FILES
 from dmtl.study._results import Result
@@ -46,6 +51,26 @@ class Arrival(NamedTuple):
     """Whether the method is the user's own, and is taken to seek one common model."""
     is_redrawn: bool = False
     """Whether the repetition differs from the losses that another release stored."""
+
+
+def load_arrival(study: Path, key: str) -> Arrival | None:
+    """Return the arrival that a report has stored for a run, or None if it is missing or damaged."""
+    try:
+        return msgspec.convert(json.loads(read_text(_locate_arrival(study, key), 2**10)), Arrival)
+    except (OSError, ValueError):
+        return None
+
+
+def store_arrival(arrival: Arrival, study: Path, key: str) -> None:
+    """Store the arrival of a run beside its curves, if the folder can be written."""
+    path = _locate_arrival(study, key)
+    if not path.parent.is_symlink():
+        with suppress(ResultsError), translate_write_errors(study), open_atomically(path) as file:
+            file.write(json.dumps(arrival).encode())
+
+
+def _locate_arrival(study: Path, key: str) -> Path:
+    return study / CURVES_FOLDER / Path(f"{key}.arrival").name
 
 
 class _ApproachEndedError(Exception):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -18,11 +19,12 @@ from dmtl.results.report._canvas import WIDTHS, add_legend, make_panels, set_log
 from dmtl.results.report.figures import COLOURS
 from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
-from dmtl.study._plots._arrival import MAX_DISTANCE, Arrival, measure_arrival
+from dmtl.study._plots._arrival import MAX_DISTANCE, Arrival, load_arrival, measure_arrival, store_arrival
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
-from dmtl.study._plots.sources import describe_redrawn_lines
+from dmtl.study._plots.sources import describe_redrawn_lines, locate_files
 from dmtl.study._results import GRID_FILE
+from dmtl.study.runs import show_progress
 from dmtl.study.statistics import compute_mean_interval
 from dmtl.study.tables import format_aligned_rows
 
@@ -70,7 +72,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         "criterion, until they arrive, come no closer, or have used all their rounds."
     ]
     if any(len(seeds) > 1 for seeds in points.values()):
-        notes.append("Costs are means over seeds with 95 % intervals, and the distance is the largest.")
+        notes.append("Costs are means over seeds, bars their 95 % intervals, and the distance is the largest.")
     if any(seed.is_goal_assumed for seeds in points.values() for seed in seeds):
         notes.append("Your own method is taken to seek one common model, unless it extends a built-in one.")
     notes += ["A gap or cost of 0 is not drawn."] * (len(drawn_records) < len(records))
@@ -90,8 +92,14 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
     folder = sweep.folder
     is_other = is_other_release(sweep.grid.release)
     guard = guard_imports(partial(admit_stored_code, settings_file=folder / GRID_FILE)) if folder else nullcontext()
+    home = None if is_other else folder
+    arrivals = {
+        result.key: arrival for result in sweep.included if home and (arrival := load_arrival(home, result.key))
+    }
+    results: Iterator[Any] = iter(sweep.included)
+    results = show_progress(results, len(sweep.included), quiet=all(run.key in arrivals for run in sweep.included))
     with guard, np.errstate(all="ignore"):
-        for result in sweep.included:
+        for result in results:
             values = {name: result.settings[name] for name in varied_settings}
             labels = {name: value if value[:1].isalpha() else f"{name} {value}" for name, value in values.items()}
             graph = ", ".join(labels.pop(name) for name in _GRAPH_SETTINGS if name in labels)
@@ -99,7 +107,12 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
             try:
                 if result.failed or result.key not in sweep.grid.settings:
                     raise ConfigError("its run failed" if result.failed else "its settings are missing")
-                points[key].append(measure_arrival(sweep.grid.settings[result.key], result, is_other))
+                if result.key not in arrivals:
+                    settings = locate_files(sweep.grid.settings[result.key], folder)
+                    arrivals[result.key] = measure_arrival(settings, result, is_other)
+                    if home:
+                        store_arrival(arrivals[result.key], home, result.key)
+                points[key].append(arrivals[result.key])
             except ConsentError:
                 raise
             except (DmtlError, np.linalg.LinAlgError) as error:  # The remaining seeds would flatter the method.
@@ -133,7 +146,13 @@ def _draw_costs(records: Records, metric: str, width: float) -> Figure:
             axes.plot(*spot, "x", ms=4, **style)
             text = f"{point['distance']:.2g}".replace("inf", "diverged")
             axes.text(spot[0], spot[1] - 0.055, text, ha="center", size=6, **style)
-    axes.plot([], [], "kx", ms=4, label="not arrived, with distance" if crossed_lines else "")
+    axes.plot(
+        [],
+        [],
+        "kx",
+        ms=4,
+        label=f"never within {MAX_DISTANCE:g}; the number is the distance left" if crossed_lines else "",
+    )
     axes.fill_between([0, 1], 1 - 0.1 * len(crossed_lines), 1, color="0.95", transform=axes.transAxes, zorder=1.8)
     has_costs = any(record["mean"] > 0 for record in records)
     for power, label, dashes in ((1, "1/gap", "--"), (0.5, "1/√gap", ":")) * has_costs:

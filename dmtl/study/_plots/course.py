@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from time import perf_counter
 from typing import Any
 
 import msgspec
@@ -144,6 +145,7 @@ class CourseLog(Observer):
         """The ``objective`` is a function of the honest ranks' models, which are its columns."""
         self._plan = plan
         self._objective = objective
+        self._start_time = perf_counter()
         self._rows = defaultdict[int, dict[int, dict[str, float]]](dict)
         self._pending_models = defaultdict[int, dict[int, Vec]](dict)
         self._trust_by_rank: dict[int, Mapping[str, Any]] = {}
@@ -175,7 +177,8 @@ class CourseLog(Observer):
         method = evaluation.nodes[0].algorithm
         has_bound = type(method).optimality_gap is not Algorithm.optimality_gap
         bound = method.optimality_gap(states[0].model) if has_bound else None
-        common_metrics = {"rounds": round} | ({} if bound is None else {"bound": bound})
+        common_metrics = {"rounds": round, "seconds": perf_counter() - self._start_time}
+        common_metrics |= {} if bound is None else {"bound": bound}
         for index, (node, metrics) in enumerate(zip(evaluation.nodes, evaluation.numbers, strict=True)):
             if (rank := node.view.rank) not in self._plan.byzantine:
                 self._rows[rank][round] = {**metrics, **common_metrics, "bytes": node.bytes_sent(round)}

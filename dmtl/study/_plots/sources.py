@@ -29,6 +29,7 @@ from dmtl.core.errors import ConfigError, DmtlError, ResultsError
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.families import is_screened_variant
 from dmtl.experiment.plan import plan_for_runner
+from dmtl.experiment.settings import normalise_specs
 from dmtl.experiment.user_code import guard_imports
 from dmtl.formats.migration import migrate_settings
 from dmtl.formats.releases import is_other_release
@@ -81,6 +82,8 @@ class Source:
     """Sentences on the differences between the runs of its study that their labels do not show."""
     unconverged: bool = False
     is_from_other_release: bool = False
+    folder: Path | None = None
+    """The folder of its study."""
 
     @property
     def remark(self) -> str:
@@ -116,6 +119,9 @@ class Source:
                     new_course = self._repeat_run(metric if is_missing else "")
             except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
                 raise ConfigError(str(error).rstrip(".")) from error
+            new_course.curves.pop("seconds", None)  # They include the time of the new measurements.
+            if "seconds" in curves and curves["rounds"] == new_course.curves["rounds"]:
+                new_course.curves["seconds"] = curves["seconds"]
             if self.home and not (self.home[0] / CURVES_FOLDER).is_symlink():
                 with suppress(ResultsError):  # The folder might not be writable.
                     new_course.write(*self.home)
@@ -124,14 +130,15 @@ class Source:
 
     def _repeat_run(self, metric: str) -> Course:
         """Repeat the run in this process, check it against the stored losses, and return its course with ``metric``."""
-        config = parse_config(self.settings)
+        settings = locate_files(self.settings, self.folder)
+        config = parse_config(settings)
         is_objective_needed = metric in ("gap", "objective")
         if is_objective_needed and config.algorithm["name"] not in CONVEX_METHODS:
             raise ConfigError("no convex objective is known for its method")
         if config.transport == "async":
             raise ConfigError("asynchronous ranks cannot be repeated; take --transport simulated-async")
         timing = {} if config.asynchronous else {"transport": "simulated", "on_failure": "abort"}
-        plan = plan_for_runner(parse_config({**self.settings, **WITHOUT_FILES, **timing}))
+        plan = plan_for_runner(parse_config({**settings, **WITHOUT_FILES, **timing}))
         objective = Objective(plan) if is_objective_needed else None
         log = CourseLog(plan, objective)
         disagreement = DisagreementLog(plan)
@@ -153,6 +160,21 @@ class Source:
                 minimum = objective.minimise(np.column_stack(models).astype(float))
                 course.curves["gap"] = np.maximum(values - minimum, objective.precision * max(abs(minimum), 1)).tolist()
         return course
+
+
+def locate_files(settings: Mapping[str, Any], study: Path | None) -> Mapping[str, Any]:
+    """Return the settings of a run in which data and graphs that are not found from here lie above its ``study``.
+
+    Their paths are relative to the folder in which the study began. The stored losses tell if the files are right.
+    """
+    located = dict(settings)
+    for key in settings.keys() & {"data", "topology"} if study else ():
+        with suppress(ConfigError, OSError):  # The repetition reports these.
+            spec = normalise_specs(key, settings[key])
+            for name in spec.keys() & {"path", ""} if spec["name"] in ("file", "images") else ():
+                paths = (folder / str(spec[name]) for folder in (Path(), *Path(study or "").absolute().parents))
+                located[key] = {**spec, name: str(next(filter(Path.exists, paths), spec[name]))}
+    return located
 
 
 def describe_redrawn_lines(names: Sequence[str]) -> list[str]:
@@ -268,6 +290,7 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
                     notes,
                     result.unconverged,
                     is_other,
+                    folder,
                 )
             )
     return sources
