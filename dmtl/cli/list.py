@@ -24,7 +24,7 @@ OPTION_LETTERS = {option: option[0].upper() for option in (*OPTIONS, OWN_LOOP)}
 """The letter that stands in the list for each option that a method may accept."""
 _KIND_PURPOSES = {
     "algorithm": "methods; those to try first are below",
-    "topology": "graphs; against Byzantine ranks take random-regular:d=6",
+    "topology": "graphs",
     "screen": "robust aggregation rules; --screen auto chooses one",
     "attack": "messages of Byzantine ranks; try forge on fit, and rewind on a screen",
     "task": "losses and kinds of models, for --loss",

@@ -79,13 +79,13 @@ class Console(Observer):
         self._must_announce_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
 
     def on_begin(self) -> None:
-        """Print the method, the plan's notes and warnings, and advice on the choice of method.
+        """Print the method, and the plan's notes and warnings.
 
         Only the first process prints, and not in quiet mode.
         """
         if self._quiet or not self._backend.first:
             return
-        from dmtl.results._advice import advise_on_neural_network, advise_on_one_model  # Only one rank needs them.
+        from dmtl.results._advice import advise_on_neural_network  # Only one rank needs it.
 
         plan = self._plan
         config = plan.config
@@ -98,15 +98,12 @@ class Console(Observer):
             print_notice(
                 f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer."
             )
-        advice = plan.several_tasks and advise_on_one_model(msgspec.structs.asdict(config), plan.topology.directed)
-        if advice and not plan.byzantine:  # A run that is compared with learning alone advises at its end.
-            print_notice(drop_remedy(advice) if config.baseline and config.test else advice)
         weaknesses = [plan.weakness, *(text for text in plan.warnings if find_kind(text) is Kind.UNBOUNDED)]
         prefix = BEYOND_GUARANTEE if any(repeats_cut(plan, text) for text in weaknesses) else ""
         warnings = [tag_sentence(Kind.OTHER, prefix + text, get_remedy(text)) for text in warn_of_cuts(plan)]
-        # A better graph does not help a run that needs a screen, or a model for each task. Its end says what does.
+        # A better graph does not help a run that needs a screen, or another method. Its end says what does.
         lacks_screen = weakness and name_defence(plan) == "average"
-        is_advised_later = lacks_screen or advice or advise_on_neural_network(msgspec.structs.asdict(config))
+        is_advised_later = lacks_screen or advise_on_neural_network(msgspec.structs.asdict(config))
         last_change = Change.METHOD if is_advised_later else Change.OTHER
         changes = {
             text: remedy.change

@@ -26,7 +26,7 @@ from dmtl.experiment.registry import UNSTATED
 from dmtl.experiment.settings import read_spec
 from dmtl.experiment.specs import Spec, make_from_spec
 from dmtl.experiment.termination import is_gap_criterion
-from dmtl.tasks.linear import LinearTask
+from dmtl.tasks.rows import NetworkTask
 
 _AUTO = {"name": "auto", "summaries": False}
 _SELF_DEFENDED_METHODS = ("auto", "empirical-bayes", "resilient-mtl")
@@ -67,7 +67,9 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     step = {"step_size": _FALLING_STEP} if needs_step and "" not in config.algorithm else {}
     common_method = {**step, **config.algorithm, "name": "diffusion"}
     features = task.dim // max(task.intercepts, 1) - 1 if isinstance(task, Likelihood) else facts.features
-    parameters = task.dim if task else (features + 1) * (facts.data.pool.classes if loss == "softmax" else 1)
+    parameters = (
+        task.dim if task is not None else (features + 1) * (facts.data.pool.classes if loss == "softmax" else 1)
+    )
     is_dealt_evenly = not facts.tasks_differ and facts.network.topology.size > 1
     is_common = config.test_set == "common" or (is_dealt_evenly and not config.stream)
     can_seal = not (config.compressor or "@any" in config.join) and facts.data.longest <= MAX_FEATURES
@@ -89,8 +91,8 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
         return _AUTO if features > MAX_FEATURES else {"name": "empirical-bayes"}, reason
     if is_common or config.private:
         return common_method, "one common model is the aim" if is_common else "only some layers are shared"
-    if is_neural or not (has_likelihood or isinstance(task, LinearTask)):
-        return _AUTO | ({"step_size": _STREAM_STEP} if config.stream else {}), "the loss has no likelihood"
+    if is_neural or isinstance(task, NetworkTask) or (task is not None and len(task.layers) > 1):
+        return _AUTO | ({"step_size": _STREAM_STEP} if config.stream else {}), "the models are neural networks"
     if config.stream:
         from dmtl.experiment._planner.streams import find_obstacle_to_filters  # Other runs need not load it.
 

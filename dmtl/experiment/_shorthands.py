@@ -108,10 +108,10 @@ def expand_shorthands(shorthands: Mapping[str, Any], read_spec: Callable[[str], 
 
 def _set_local_steps(method: dict[str, Any], steps: Any) -> dict[str, Any]:
     """Return the spec of a method with --local-steps as its number of gradient steps between two exchanges."""
-    from dmtl.experiment._translation import translate_alias
+    from dmtl.experiment._translation import translate_method
     from dmtl.experiment.specs import get_setting_types
 
-    name = translate_alias("algorithm", method)["name"]
+    name = translate_method(method)["name"]
     if name in _METHODS_WITH_OTHER_STEPS or "steps" not in get_setting_types("algorithm", name):
         raise ConfigError(
             f"--local-steps is {steps}, and {method['name']!r} has no setting for the steps of a round. "

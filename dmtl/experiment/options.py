@@ -130,10 +130,9 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--algorithm",
             metavar="METHOD",
-            help="Method; see 'dmtl list algorithms'. Default: diffusion, which trains one model for all tasks. "
-            "Choose auto for the best models, neural networks included; empirical-bayes for linear models, if no "
-            "summary such as X'X may leave a site; laplacian:strength=auto to gossip behind a screen of your choice. "
-            "empirical-bayes and pdmm are primal-dual, and local learns alone.",
+            help="Method; see 'dmtl list algorithms'. Default: a defended one that suits the data, mostly "
+            "empirical-bayes. The words gossip and primal-dual choose among methods of that kind. auto may also share "
+            "summaries such as X'X, diffusion trains one model for all tasks, and local learns alone.",
         ),
         click.option(
             "--step-size", metavar="SIZE", help="Step size of a gradient method; also --lr. Default: from the data."
@@ -175,7 +174,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--topology",
             metavar="GRAPH",
             help="Which ranks are neighbours: complete, random-regular, erdos-renyi, torus, star, another from 'dmtl "
-            "list topologies', or file:PATH. Default: ring, which is too sparse for most screens.",
+            "list topologies', or file:PATH. Default: 2 log2(ranks) random neighbours; all up to seven ranks.",
         ),
         click.option(
             "--weights",
@@ -215,7 +214,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             help="Robust aggregation of the neighbours' models: auto, median, trimmed-mean, krum, cs-plus, or another "
             "from 'dmtl list screens'; pre-screens go in front, as in nnm+median. The number of Byzantine neighbours "
             "to withstand follows from --byzantine, unless you give b or f, as in krum:f=2. "
-            "Default: the plain average, unless the method has a screen of its own.",
+            "Default: a defence, unless you name a method that has none of its own.",
         ),
         click.option(
             "--force/--no-force",

@@ -27,8 +27,23 @@ def migrate_grid(content: Mapping[str, Any], source: object) -> dict[str, Any]:
     """Return the fields of a stored list of runs as today's. Raise ResultsError if its format cannot be read."""
     number = check_format_number(content.get("format", 2), source)
     traits = [trait for trait, last_format in _LAST_FORMAT_BY_TRAIT.items() if number <= last_format]
-    settings = {key: drop_retired_settings(run) for key, run in content.get("settings", {}).items()}
+    settings = {key: _migrate_run_settings(run, number) for key, run in content.get("settings", {}).items()}
     return {"release": None, "references": {}, **content, "settings": settings, "traits": traits}
+
+
+def _migrate_run_settings(stored: Mapping[str, Any], number: int) -> dict[str, Any]:
+    """Return the stated settings of a stored run, with the method and the graph that it had by default."""
+    settings = drop_retired_settings(stored)
+    if number >= 21:
+        return settings
+    method = settings.get("algorithm", "diffusion")
+    word, colon, arguments = str(method["name"] if isinstance(method, Mapping) else method).partition(":")
+    name = {"gossip": "diffusion", "primal-dual": "pdmm"}.get(word, word) + colon + arguments
+    return {
+        "topology": "ring",
+        **settings,
+        "algorithm": {**method, "name": name} if isinstance(method, Mapping) else name,
+    }
 
 
 def migrate_study_run(record: Mapping[str, Any]) -> dict[str, Any]:

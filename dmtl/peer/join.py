@@ -74,7 +74,8 @@ def join(
     Parameters
     ----------
     topology : str or networkx.Graph, optional
-        The graph of the ranks, such as ``"complete"``. The default is a ring.
+        The graph of the ranks, such as ``"complete"``. By default each of n ranks has 2 ceil(log2 n) random
+        neighbours, or all other ranks.
     screen : str or Screen, optional
         The rule that aggregates the neighbours' models, such as ``"median"``. The default is the weighted average.
     method : str or Method, default="average"

@@ -161,12 +161,10 @@ def test_wrong_input_is_named():
             dmtl.MultiTaskRegressor("auto", task=task).fit(rows, y, tasks)
 
 
-def test_only_the_default_method_warns_and_it_gives_the_same_models():
+def test_the_default_method_is_empirical_bayes():
     frame, y = clinics()
-    with pytest.warns(UserWarning, match="probably mean algorithm='auto'") as issued:
-        default = clone(dmtl.MultiTaskRegressor(task="site")).fit(frame, y)
-    assert [warning.filename for warning in issued] == [__file__]
-    for choice in ({"algorithm": "laplacian"}, {"settings": {"algorithm": "laplacian"}}):
+    default = clone(dmtl.MultiTaskRegressor(task="site")).fit(frame, y)
+    for choice in ({"algorithm": "empirical-bayes"}, {"settings": {"algorithm": "empirical-bayes"}}):
         assert dmtl.MultiTaskRegressor(task="site", **choice).fit(frame, y).coef_.tolist() == default.coef_.tolist()
 
 

@@ -10,7 +10,6 @@ import pytest
 
 import dmtl
 from dmtl.algorithms import Laplacian
-from dmtl.runtime.observers import RunWarning
 from dmtl.runtime.runner import Runner
 from dmtl.screens import Median
 
@@ -27,11 +26,7 @@ UNCONVERGED = pytest.mark.filterwarnings("ignore::sklearn.exceptions.Convergence
 
 @checks.parametrize_with_checks([dmtl.MultiTaskRegressor(), dmtl.MultiTaskClassifier()])
 def test_scikit_learn_accepts_them(estimator, check):
-    if check.func.__name__ == "check_regressor_multioutput":  # Only this check has several tasks.
-        with pytest.warns(RunWarning, match="left to its default"):
-            check(estimator)
-    else:
-        check(estimator)
+    check(estimator)
 
 
 def schools(classes=0):

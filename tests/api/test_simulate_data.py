@@ -131,10 +131,10 @@ def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
 
 @pytest.mark.parametrize("rows", ["synthetic", [(np.eye(3), [0.5, 1.5, shift]) for shift in (0.1, 0.2, 0.3)]])
 def test_the_default_method_is_that_of_the_command_and_is_announced(rows, caplog):
-    named = dmtl.simulate("ring", rows, "diffusion", rounds=5)
-    assert "the default method" not in caplog.text
-    np.testing.assert_array_equal(dmtl.simulate("ring", rows, rounds=5).models, named.models)
-    assert "the default method trains one model for all tasks" in caplog.text
+    named = dmtl.simulate("ring", rows, "empirical-bayes")
+    assert "the chosen method" not in caplog.text
+    np.testing.assert_array_equal(dmtl.simulate("ring", rows).models, named.models)
+    assert "the chosen method is 'empirical-bayes'" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""``dmtl run`` names its method, and warns where its default is probably not meant."""
+"""``dmtl run`` names its method."""
 
 import sys
 from contextlib import redirect_stderr
@@ -10,8 +10,6 @@ import pytest
 from dmtl.cli.main import cli
 from tests.support.commands import dmtl
 
-HINT = "you probably mean --algorithm auto or 'dmtl fit'"
-
 
 @pytest.fixture(autouse=True)
 def _table(tmp_path, monkeypatch):
@@ -22,20 +20,17 @@ def _table(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("options", "warns"),
+    ("options", "method"),
     [
-        ("--data rows.npz", True),
-        ("--data rows.npz --algorithm diffusion", False),
-        ("--data rows.npz --config chosen.toml", False),
-        ("--data rows.npz --partition iid --ranks 3", False),
-        ("--data synthetic", False),
+        ("", "empirical-bayes, graph complete, screen built-in"),
+        ("--algorithm diffusion --topology ring", "diffusion, graph ring, screen average"),
+        ("--config chosen.toml", "diffusion, graph complete, screen average"),
     ],
 )
-def test_only_the_default_method_on_the_users_tasks_gets_the_warning(options, warns):
-    done = dmtl("run", *options.split(), "--rounds", "2")
+def test_the_first_line_names_the_method(options, method):
+    done = dmtl("run", "--data", "rows.npz", *options.split(), "--rounds", "2")
     assert done.code == 0
-    assert done.stderr.count("dmtl: method diffusion, graph ring, screen average\n") == 1
-    assert done.stderr.count(HINT) == warns
+    assert done.stderr.startswith(f"dmtl: method {method}\n")
 
 
 def test_auto_says_what_it_has_chosen():
