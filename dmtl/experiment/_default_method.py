@@ -26,6 +26,7 @@ from dmtl.experiment.registry import UNSTATED
 from dmtl.experiment.settings import read_spec
 from dmtl.experiment.specs import Spec, make_from_spec
 from dmtl.experiment.termination import is_gap_criterion
+from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.rows import NetworkTask
 
 _AUTO = {"name": "auto", "summaries": False}
@@ -33,7 +34,7 @@ _SELF_DEFENDED_METHODS = ("auto", "empirical-bayes", "resilient-mtl")
 _DUAL_LOSSES = ("least-squares", "logistic", "hinge")
 _FALLING_STEP = "0.1/sqrt(t)"
 """The step size where no curvature of the loss is known."""
-_STREAM_STEP = 0.01
+_STREAM_STEP = 0.003
 """The step size of a neural network on a stream, which has no rows for trials."""
 
 
@@ -58,8 +59,7 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     facts = draft.facts
     word = config.algorithm["name"]
     loss = (config.task or {}).get("name")
-    is_neural = loss in NEURAL_LOSSES
-    task = None if is_neural or loss in PERSONALISABLE_LOSSES else _build_first_task(draft)
+    task = None if loss in (*NEURAL_LOSSES, *PERSONALISABLE_LOSSES) else _build_first_task(draft)
     has_likelihood = loss in PERSONALISABLE_LOSSES or (
         task is not None and all(isinstance(other, Likelihood) for other in facts.tasks or [task])
     )
@@ -91,8 +91,10 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
         return _AUTO if features > MAX_FEATURES else {"name": "empirical-bayes"}, reason
     if is_common or config.private:
         return common_method, "one common model is the aim" if is_common else "only some layers are shared"
-    if is_neural or isinstance(task, NetworkTask) or (task is not None and len(task.layers) > 1):
-        return _AUTO | ({"step_size": _STREAM_STEP} if config.stream else {}), "the models are neural networks"
+    # 'median-pull' takes short steps of a fixed length. They suit standardised rows, but not every task object.
+    is_nonlinear_on_rows = not (has_likelihood or facts.tasks or isinstance(task, LinearTask))
+    if is_nonlinear_on_rows or isinstance(task, NetworkTask) or (task is not None and len(task.layers) > 1):
+        return _AUTO | ({"step_size": _STREAM_STEP} if config.stream else {}), "the loss has no likelihood"
     if config.stream:
         from dmtl.experiment._planner.streams import find_obstacle_to_filters  # Other runs need not load it.
 

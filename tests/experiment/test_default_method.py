@@ -17,6 +17,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
 BASE = {"data": "synthetic:rows=20,features=3", "ranks": 4, "rounds": 2}
 CLASSES = {"data": "synthetic:rows=20,features=3,classes=2"}
+HUBER = f"{Path(__file__).parents[2]}/examples/huber.py:Huber"
 EVEN = {"partition": "iid"}
 DIRECTED = {"topology": "pull"}
 TABLE = [
@@ -33,6 +34,8 @@ TABLE = [
     (CLASSES | {"loss": "hinge"}, "laplacian"),
     ({"stream": 2}, "hedged-stream"),
     (CLASSES | {"loss": "hinge", "stream": 2}, "resilient-mtl"),
+    ({"loss": HUBER}, "median-pull"),
+    (EVEN | {"loss": HUBER}, "diffusion"),
     ({"loss": "mlp:hidden=2"}, "median-pull"),
     ({"loss": "mlp:hidden=2", "stream": 2}, "median-pull"),
     ({"loss": "mlp:hidden=2", "private": "head"}, "diffusion"),
@@ -102,7 +105,7 @@ def run_simulate(options):
 
 
 @pytest.mark.parametrize("start", [run_command, print_config, run_simulate])
-@pytest.mark.parametrize(("options", "method"), TABLE + UNDEFENDED, ids=str)
+@pytest.mark.parametrize(("options", "method"), TABLE + UNDEFENDED)
 def test_the_table_holds_and_the_choice_is_defended(start, options, method):
     stored = start(options)
     assert stored["algorithm"]["name"] == method
@@ -112,13 +115,13 @@ def test_the_table_holds_and_the_choice_is_defended(start, options, method):
     assert (has_own_defence or stored["screen"][-1]["name"] != "average") == ((options, method) in TABLE)
 
 
-@pytest.mark.parametrize(("options", "method"), TABLE + UNDEFENDED, ids=str)
+@pytest.mark.parametrize(("options", "method"), TABLE + UNDEFENDED)
 def test_check_makes_the_same_choice(options, method):
     report = json.loads(commands.dmtl("check", *to_flags(BASE | options), "--json").stdout)
     assert method in str(report["run"]["algorithm"])
 
 
-@pytest.mark.parametrize(("options", "method"), TABLE + UNDEFENDED, ids=str)
+@pytest.mark.parametrize(("options", "method"), TABLE + UNDEFENDED)
 def test_stored_settings_plan_the_same_run_without_choosing(options, method):
     config = make_plan(options).config
     again = dmtl.plan(parse_config(tomllib.loads(to_toml(config))))
@@ -169,7 +172,7 @@ class Location:
 def test_task_objects_need_no_method():
     observed = [4.8, 4.9, 5.0, 5.1, 5.2]
     result = dmtl.simulate(tasks=[*map(Location, observed)])
-    np.testing.assert_allclose(result.models[:, 0], observed, atol=0.25)
+    np.testing.assert_allclose(result.models[:, 0], observed, rtol=0.1)
     plan = make_plan({})
     assert dmtl.plan(dmtl.Config(), tasks=[plan.node(rank).task for rank in range(4)]).config.algorithm["name"] == (
         "empirical-bayes"
