@@ -44,7 +44,6 @@ from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
 from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
 from dmtl.results.report.reader import Column, RankRun, Run, format_spec
-from dmtl.results.report.stream import summarise_stream
 from dmtl.results.report.summary import (
     Classes,
     Outcome,
@@ -190,6 +189,8 @@ def score_same_ranks(runs: Sequence[Run]) -> tuple[list[Run], list[str]]:
 
 def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
     """Return the results of one run. Gains are over the run ``baseline``, or else over the recorded baseline."""
+    from dmtl.results.report.stream import summarise_stream  # Only streams need it.
+
     outcomes = _compute_outcomes(run, baseline)
     honest_outcomes = [outcome for outcome in outcomes if not (outcome.byzantine or outcome.left_out)]
     scored_outcomes = [outcome for outcome in honest_outcomes if outcome.error is not None]
