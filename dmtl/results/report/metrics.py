@@ -189,7 +189,7 @@ def score_same_ranks(runs: Sequence[Run]) -> tuple[list[Run], list[str]]:
 
 def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
     """Return the results of one run. Gains are over the run ``baseline``, or else over the recorded baseline."""
-    from dmtl.results.report.stream import summarise_stream  # Only streams need it.
+    from dmtl.results.report.stream import summarise_stream  # The end of a run need not load it.
 
     outcomes = _compute_outcomes(run, baseline)
     honest_outcomes = [outcome for outcome in outcomes if not (outcome.byzantine or outcome.left_out)]
