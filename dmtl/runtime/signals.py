@@ -19,7 +19,7 @@ _LIMIT_SIGNALS = (signal.SIGUSR2, signal.SIGXCPU)
 """The signals by which LSF, Grid Engine and the kernel warn of a limit. Programs may have other uses for them."""
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, *_LIMIT_SIGNALS)
 """The signals that batch systems, users and launchers send. After SIGTERM or SIGINT mpirun kills its ranks within a
-quarter of a second; it forwards the others and waits."""
+quarter of a second. Open MPI forwards the others and waits, whereas MPICH's mpiexec dies of SIGUSR2 and SIGXCPU."""
 
 
 def list_stop_signals() -> list[int]:

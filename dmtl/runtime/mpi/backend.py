@@ -10,7 +10,7 @@ loop run on and votes for the first round before which it can stop: the loop may
 it last recorded in ``Stop.state``. All ranks then run to the latest vote and save that round, which makes it a round
 from which all can resume. A rank that got no signal joins where most ranks have got one; it learns of that in
 ``_poll``, which the exchange calls while it waits. Where only a few ranks have got a signal, they leave and the others
-go on.
+go on, unless it is SIGXCPU.
 
 *Time to save.* After SIGTERM or SIGINT mpirun kills its ranks within a quarter of a second. Where the vote takes longer
 than ``SAVE_DELAY``, because a rank is slow or dead, each rank therefore saves the state before its present round at
@@ -420,6 +420,7 @@ class MpiBackend(Connected):
         notices.publish_notice(
             Notice(Status.FINISHED_WITH_LOSS if lost_neighbours else Status.FINISHED, round), self._neighbours
         )
+        notices.is_given_up = self._is_given_up
         # An attacker without edges is here long before the others, and must neither end the job nor look dead to them.
         is_attacker = isinstance(self.unit, Node) and find_protocol_attack(self.unit) is not None
         patience = 0.0 if is_attacker else self.plan.config.patience
@@ -448,6 +449,17 @@ class MpiBackend(Connected):
         return has_failed or notices.wait_at_barrier(
             FINALIZE_TIMEOUT, exchange.drain
         )  # A failed rank never enters the barrier.
+
+    def _is_given_up(self, process: int) -> bool:
+        """Return whether a process was given up here, or all its neighbours that have finished report a loss."""
+        from dmtl.runtime.mpi.notices import Status
+
+        if process in self.exchange.lost:
+            return True
+        targets = {target for rank in self._get_ranks(process) for target in self.plan.topology.targets(rank)}
+        notices = self.notices.peer_notices | {self.comm.rank: self.notices.own_notice}
+        statuses = {notice.status for other, notice in notices.items() if targets.intersection(self._get_ranks(other))}
+        return statuses == {Status.FINISHED_WITH_LOSS}
 
     def _report_deaths(self) -> None:
         """Warn the user of neighbours that have died, unless another rank has already done so."""

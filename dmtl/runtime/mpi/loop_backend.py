@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import atexit
+import ctypes
 from contextlib import ExitStack
+from math import inf
 from typing import TYPE_CHECKING, cast
 
 from dmtl.core.types import Exchange
 from dmtl.experiment.plan import Plan
 from dmtl.runtime.backend import Run, States
+from dmtl.runtime.links.failures import is_fault_tolerant
 from dmtl.runtime.links.trace import TracedComm, Write
 from dmtl.runtime.mpi.backend import MpiBackend
 
@@ -62,6 +66,25 @@ class LoopBackend(MpiBackend):
     def leave(self, states: States) -> None:
         """Leave the run. A synchronous rank reports its number of rounds on the wire, as neighbours count those."""
         super().leave(states if self.plan.config.asynchronous else self._build_current_states())
+
+    def fail_at_exit(self, code: int) -> None:
+        """Exit with ``code`` after the script has ended here and on the other ranks, which the launcher would kill."""
+        from dmtl.runtime.mpi.notices import Notice, Status
+
+        def wait_for_others() -> None:
+            notices = self.notices
+            notices.publish_notice(Notice(Status.FAILED), notices.other_ranks)
+            notices.wait(  # A process that has ended counts as dead.
+                notices.other_ranks,
+                lambda rank: notices.peer_notices[rank].status == Status.FAILED,
+                longest=self.plan.config.patience or inf,
+            )
+
+        if is_fault_tolerant():  # Otherwise MPI_Finalize waits.
+            atexit.register(wait_for_others)
+        # Python's exit handlers cannot set the code. That of C runs after files are closed and MPI is finalised.
+        libc = ctypes.CDLL(None)
+        libc["__cxa_atexit"](libc._exit, ctypes.c_void_p(code), None)
 
     def _build_current_states(self) -> States:
         """Return the initial state with its round set to that of the wire, as a list of one state."""

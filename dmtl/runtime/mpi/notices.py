@@ -112,6 +112,8 @@ class Notices:
         """The requests whose memory MPI may still read."""
         self._barrier: MPI.Request | None = None
         self._barrier_time = inf
+        self.is_given_up: Callable[[int], bool] = lambda rank: False
+        """Whether a rank's neighbours have waited for it in vain, so that ``wait`` gives it only a moment to answer."""
 
     def publish_notice(self, notice: Notice, ranks: Iterable[int]) -> None:
         """Set this rank's notice, and send it to ``ranks``."""
@@ -178,7 +180,7 @@ class Notices:
             # Ranks past the barrier no longer answer, and a Byzantine rank may have made only this one ask them.
             if not pending_ranks or now - start_time > longest or now - self._test_barrier() > GRACE:
                 return set(pending_ranks)
-            if all(now - last_seen_times[rank] > patience for rank in pending_ranks):
+            if all(now - last_seen_times[rank] > self._limit_patience(rank, patience) for rank in pending_ranks):
                 return set(pending_ranks)
             if now - last_send_time > patience / 4:
                 last_send_time = now
@@ -186,6 +188,10 @@ class Notices:
             if progress:
                 progress()
             sleep(PAUSE if now - start_time > PAUSE else 0.0)  # The others may still need this core.
+
+    def _limit_patience(self, rank: int, patience: float) -> float:
+        is_silent = patience < inf and rank not in self.peer_notices
+        return min(patience, 2 * GRACE) if is_silent and self.is_given_up(rank) else patience
 
     def wait_at_barrier(
         self, timeout: float, progress: Callable[[], None], until: Callable[[], bool] = lambda: False

@@ -10,7 +10,7 @@ ranks send each other their status through ``notices``, and every wait has a tim
   for the others. If only a minority has got the signal, these ranks save their states and leave, and the others lose
   them as they lose dead ranks. A vote counts only if its sender can have got so far. A Byzantine rank that sends its
   neighbours different votes prevents the common checkpoint of that round: a resume then starts from an older one. A
-  rank that does not vote delays the stop by the patience.
+  rank that does not vote delays the stop by the patience. SIGXCPU alone needs no majority.
 * *The end with fault tolerance.* A process that leaves without MPI_Finalize looks like a dead one, and a message that
   it has sent may not be delivered any more. So a rank leaves once each of its neighbours has finished too, or is dead,
   or has been quiet for too long (``wait_for_finish``). Ranks further away matter only to the first process, which
@@ -145,11 +145,13 @@ def _wait_for_deaths(comm: MPI.Intracomm) -> list[int]:
 
 
 def find_majority_signal(notices: Notices) -> int:
-    """Return the number of the signal that more than half of all ranks have reported, or 0 if there is none."""
+    """Return the number of the signal that more than half of all ranks have reported, SIGXCPU if any has, or else 0."""
     latest_notices = (notices.own_notice, *notices.peer_notices.values())
     votes = Counter(
         notice.signal for notice in latest_notices if notice.status == Status.STOPS and notice.signal in SIGNALS
     )
+    if signal.SIGXCPU in votes:  # The kernel sends it to one process at a time.
+        return int(signal.SIGXCPU)
     return next((number for number, count in votes.items() if 2 * count > len(notices.other_ranks) + 1), 0)
 
 
