@@ -88,11 +88,12 @@ def join(
         Whether running statistics are shared. Names or patterns select further buffers to share. Methods that keep a
         model for each site share none, and ``"auto"`` refuses to be asked for it.
     start : {"common", "own"}, default="common"
-        With "common", ranks that were initialised differently take the weights of one of them before the first step of
-        an optimiser, or the first average of a module's gradients. With "own" they keep theirs.
+        With "common", ranks with unrelated weights take those of one of them, before the first step of an optimiser or
+        in the first average of a PyTorch layer; behind a screen, that average begins with a common new draw instead.
+        With "own" they keep theirs.
     weight_limit : float, optional
         No neighbour counts for more than this factor times the larger of this site's weight and the median weight. The
-        default is 3 with the plain average, and 1 with a screen.
+        default is 3 with the plain average, and 1 with a screen. Means over all sites have no limit.
     **settings : dict
         Other options of ``dmtl run`` by name, except those of data and training: ``byzantine=2, attack="alie"``,
         ``config="settings.toml"``. ``out`` is the run folder, for checkpoints, ``dmtl report`` and ``dmtl watch``.
@@ -115,9 +116,8 @@ def join(
 
     Notes
     -----
-    Layers may be unfrozen or added during training if all ranks do the same at the same point of the loop. Under
-    ``kind="gradient"`` they need one seed or `Peer.agree`. Averages of 16-bit models travel in 16 bits. A site that has
-    finished stays in the exchange until all have finished.
+    Layers may be unfrozen or added during training if all ranks do the same at the same point of the loop. Averages of
+    16-bit models travel in 16 bits. A site that has finished stays in the exchange until all have finished.
 
     Examples
     --------
@@ -290,7 +290,7 @@ def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
             issue_warnings(
                 ["an MPI rank has started this process, so it learns alone. Call dmtl.join in the rank itself."]
             )
-        return SingleRankBackend(str(settings.get("out", "")))
+        return SingleRankBackend(settings)
     from dmtl.peer.mpi import MpiPeerBackend
 
     backend = MpiPeerBackend(settings, loop)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from dmtl.core.errors import ConfigError, TransportError
+from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.data.optional import import_optional_module
 from dmtl.runtime.mpi.local_job import build_job_environment, build_mpirun_command, share_cores
 from dmtl.runtime.mpi.world import detect_launcher
@@ -80,7 +80,8 @@ def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None)
         if error is not None:
             error.add_note(f"(rank {rank} of dmtl.launch; its traceback is above)")
             raise error
-    if exit_code or any(result is None for _, result in outcomes):
+    # As under ``spawn``, a site that has failed alone has warned, and the results of the others count.
+    if exit_code not in (0, DivergedError.exit_code) or any(result is None for _, result in outcomes):
         raise TransportError(f"the ranks ended with code {exit_code}. Their output is above.")
     return [result[0] for _, result in outcomes if result is not None]
 

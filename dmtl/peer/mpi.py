@@ -11,6 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
 from typing import Any
 
+from dmtl.core.errors import DivergedError
 from dmtl.core.node import NodeState
 from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.config import Config, parse_config
@@ -125,6 +126,10 @@ class MpiPeerBackend:
             return None
         self._executor = self._executor or ThreadPoolExecutor(1, "dmtl-exchange")
         return self._executor.submit(work)
+
+    def fail_at_exit(self) -> None:
+        """Make the job exit with the code of a divergence, once the scripts of all ranks have ended."""
+        self._backend.fail_at_exit(DivergedError.exit_code)
 
     def leave(self, error: BaseException | None) -> None:
         """Disconnect from the neighbours; after an error the files are closed, and no rank waits for this one."""

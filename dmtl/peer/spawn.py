@@ -95,6 +95,8 @@ def spawn(train: Callable[[], R], ranks: int = 8, **settings: Any) -> list[R]:
     """
     if not 1 <= ranks <= 10_000:
         raise ConfigError(f"ranks is {ranks}. Give 1 to 10,000.")
+    if names := [name for name in ("method", "private", "buffers", "start", "weight_limit") if name in settings]:
+        raise ConfigError(f"{names[0]} belongs to dmtl.join, and not to dmtl.spawn. Give it to join in your function.")
     generator_states = _get_generator_states()
     network = _Network()
     threads = [_ThreadRank(network, rank, ranks, settings, generator_states) for rank in range(ranks)]
@@ -279,6 +281,9 @@ class _ThreadRank:
     def submit(self, work: Callable[[], object]) -> None:
         """Run ``work`` at once, because there is no background thread."""
         work()
+
+    def fail_at_exit(self) -> None:
+        """Do nothing, because the process is the caller's."""
 
     def leave(self, error: BaseException | None) -> None:
         """Mark this rank as gone, so that its neighbours stop waiting for its messages."""

@@ -27,14 +27,14 @@ def descend(kind, steps=12, weighted=False, overlapped=False, states=None, lengt
             peer.load_state_dict(states[peer.rank][1])
         weight = 1.0 + peer.rank if weighted else None
         for _ in range(steps):
-            gradient = compute_gradient(model, peer.rank)
+            gradient = {"w": compute_gradient(model, peer.rank)}
             if kind == "model":
-                model = peer.average(model - RATE * gradient, weight, kind=kind)
+                model = peer.average(model - RATE * gradient["w"], weight, kind=kind)
             elif overlapped:
                 peer.begin(gradient, weight, kind=kind)
-                model -= RATE * peer.finish(gradient)
+                model -= RATE * peer.finish(gradient)["w"]
             else:
-                model -= RATE * peer.average(gradient, weight, kind=kind)
+                model -= RATE * peer.average(gradient, weight, kind=kind)["w"]
         return model, peer.state_dict()
 
 
@@ -101,7 +101,7 @@ def test_a_rank_that_has_served_others_catches_up_with_its_next_result(tmp_path,
                         model += step
                         peer.average(model, kind=kind)
                     else:
-                        model += peer.average(step, kind=kind)
+                        model += peer.average({"w": step}, kind=kind)["w"]
                 peer.save(model=model, epoch=epoch + 1)
         return model, None
 
@@ -121,7 +121,7 @@ def test_a_rank_that_misses_steps_is_told_once(extra_steps, saved_steps):
         with dmtl.join() as peer:
             peer.load_state_dict(states[peer.rank][1])
             for _ in range(2 + extra_steps * (peer.rank != 1)):
-                peer.average(np.ones(5), kind="gradient")
+                peer.average({"w": np.ones(5)}, kind="gradient")
 
     text = record_warnings(train, **options)
     assert text.count("peer.optimizer") == text.count("rank 1 has missed") == (extra_steps > 0 or saved_steps < 2)
@@ -185,8 +185,8 @@ def test_many_named_layers_keep_their_sums():
         with dmtl.join() as peer:
             layers = np.zeros((10, 5))
             for _ in range(4):
-                for index, layer in enumerate(layers):
-                    layer -= RATE * peer.average({index: compute_gradient(layer, peer.rank)}, kind="gradient")[index]
+                for name, layer in zip("abcdefghij", layers, strict=True):
+                    layer -= RATE * peer.average({name: compute_gradient(layer, peer.rank)}, kind="gradient")[name]
         return layers[0], None
 
     np.testing.assert_allclose(spawn_models(train), spawn_models(partial(descend, "model", steps=4)), atol=1e-12)
@@ -328,4 +328,4 @@ def test_gradients_that_come_tensor_by_tensor_get_that_warning_too():
             for length in [4, 4, 2] * 2:
                 peer.average(np.ones(length), kind="gradient")
 
-    assert record_warnings(train).count("together in one list") == 1
+    assert record_warnings(train, screen="median").count("together in one list") == 1

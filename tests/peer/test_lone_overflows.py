@@ -107,6 +107,25 @@ def test_asynchronous_ranks_follow_the_same_majority(mpirun, tmp_path, faulty_ra
         assert done.returncode
         assert "Lower the step size" in done.stderr
     else:
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 3, done.stderr
         assert done.stdout.count("error 0.0") == 4 - len(faulty_ranks)
         assert done.stderr.count("has stopped learning") == len(faulty_ranks)
+
+
+RUINED = """
+import sys, time, numpy as np, dmtl
+with dmtl.join(out=sys.argv[1] + "/run") as peer:
+    for step in range(3):
+        peer.average(np.full(2, np.nan if peer.rank in (0, 3) else 1.0), kind="gradient")
+time.sleep(0 if peer.rank in (0, 3) else 3)
+unclosed_file = open(f"{sys.argv[1]}/{peer.rank}.txt", "w")
+unclosed_file.write("saved")
+"""
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("is_tolerant", [False, True])
+def test_a_job_with_ruined_sites_exits_with_3_after_all_have_saved(mpirun, request, tmp_path, is_tolerant):
+    done = mpirun(4, "-c", RUINED, str(tmp_path), launcher=request.getfixturevalue("ulfm") if is_tolerant else ())
+    assert done.returncode == 3, done.stderr
+    assert [path.read_text() for path in tmp_path.glob("*.txt")] == ["saved"] * 4

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.peer._exchange.channels import TensorChannel
+from dmtl.peer._exchange.tree import SpanningTree
 
 VALUES = np.array([0.92, 0.90, 0.55, 0.60, 0.58, 0.88, 0.3, 0.7])
 ROWS = np.array([2000, 100, 80, 120, 100, 60, 1, 7])
@@ -89,26 +89,27 @@ def test_a_job_without_exact_sums_warns_once(options):
 
 
 @pytest.mark.parametrize("is_absent", [False, True])
-def test_without_one_value_each_rank_gets_the_mean_of_its_neighbours_and_a_warning(is_absent):
+def test_without_one_value_each_rank_gets_the_mean_of_the_others_and_a_warning(is_absent):
     def evaluate(peer):
         peer.average(np.ones(3), kind="model")
         if not (is_absent and peer.rank == 0):
             return peer.average(VALUES[peer.rank] if peer.rank else np.nan, kind="metric")
 
     results, texts = spawn_and_record(evaluate)
-    np.testing.assert_allclose(results[1:], [VALUES[max(rank - 1, 1) : rank + 2].mean() for rank in range(1, 8)])
+    np.testing.assert_allclose(results[1:], VALUES[1:].mean())
     assert len(texts) == 8 - is_absent
 
 
-def test_a_value_with_a_negative_weight_enters_no_mean_of_neighbours(monkeypatch):
-    swap_vector = TensorChannel.swap_vector
+@pytest.mark.parametrize("false_terms", [[5.0, -1000.0, 1.0, 0.0], [np.nan, 1.0, 1.0, 0.0]])
+def test_a_value_with_a_negative_weight_or_a_false_nan_enters_no_mean(monkeypatch, false_terms):
+    add_up = SpanningTree.add_up
 
-    def swap_falsely(channel, vector, edges):
-        return swap_vector(channel, vector if channel.view.rank else np.array([5.0, 1.0, -1000.0]), edges)
+    def add_falsely(tree, terms, weight_count):
+        return add_up(tree, np.array(false_terms) if terms[0] == VALUES[7] else terms, weight_count)
 
-    monkeypatch.setattr(TensorChannel, "swap_vector", swap_falsely)
+    monkeypatch.setattr(SpanningTree, "add_up", add_falsely)
     results, _ = spawn_and_record(lambda peer: peer.average(VALUES[peer.rank], kind="metric"), topology="complete")
-    np.testing.assert_allclose(results[1:], VALUES[1:].mean())
+    np.testing.assert_allclose(results[:7], VALUES[:7].mean())
 
 
 def test_a_site_that_has_finished_passes_on_the_values_of_the_others():

@@ -157,10 +157,12 @@ def test_each_network_resumes_its_own_sum_whichever_comes_first():
     np.testing.assert_array_equal(resumed, spawn_pairs("gradient", range(8), freezes=True))
 
 
-@pytest.mark.parametrize(("steps", "count"), [(range(6), 1), (range(0, 12, 2), 0)])
-def test_lists_of_gradients_warn_if_two_networks_share_their_sum(steps, count):
-    _, texts = spawn_and_record(partial(train_pair, "list", steps), topology="ring")
-    assert ["share one state" in text for text in texts] == [True] * count
+def test_lists_of_gradients_of_two_networks_are_exact_or_refused():
+    models = spawn_pairs("list", range(6))
+    np.testing.assert_array_equal(models, [models[0]] * 5)
+    assert not spawn_and_record(partial(train_pair, "list", range(0, 12, 2)), link="drop=0.1")[1]
+    with pytest.raises(dmtl.ConfigError, match="Give each model its own key"):
+        spawn_and_record(partial(train_pair, "list", range(6)), link="drop=0.1")
 
 
 def test_memory_does_not_grow_when_layers_are_skipped_or_frozen():
@@ -286,7 +288,8 @@ def test_a_loop_that_ends_in_overflows_fails_only_if_it_has_taken_their_steps(as
 @pytest.mark.every_case
 @pytest.mark.parametrize("change", ["unfreeze", "replace"])
 @pytest.mark.parametrize("remedy", ["", "seed", "agree", "own"])
-def test_a_later_layer_warns_once_if_it_differs_and_keeps_its_weights(change, remedy):
+@pytest.mark.parametrize("screen", ["average", "median"])
+def test_a_later_layer_that_differs_becomes_common_or_warns_behind_a_screen(change, remedy, screen):
     def train():
         with dmtl.join(private="2", start="own" if remedy == "own" else "common") as peer:
             layers = make_own_layers(0)
@@ -302,12 +305,13 @@ def test_a_later_layer_warns_once_if_it_differs_and_keeps_its_weights(change, re
             first_weights = flatten(late_layer)
             for _ in range(2):
                 peer.average(layers, kind="gradient")
-        assert np.array_equal(flatten(late_layer), first_weights)
-        return first_weights.tobytes()
+        return first_weights.tobytes(), flatten(late_layer).tobytes()
 
-    results, texts = spawn_and_record(train, topology="ring")
-    assert len({*results}) == (1 if remedy in ("seed", "agree") else 4)
-    assert ["peer.agree" in text for text in texts] == [True] * (0 if remedy else 4)
+    results, texts = spawn_and_record(train, topology="ring", screen=screen)
+    before, after = zip(*results, strict=True)
+    assert after == ((before[0],) * 4 if not remedy and screen == "average" else before)
+    assert len({*before}) == (1 if remedy in ("seed", "agree") else 4)
+    assert sum("peer.agree" in text for text in texts) == (0 if remedy or screen == "average" else 4)
 
 
 @pytest.mark.parametrize("is_common", [False, True])
@@ -385,7 +389,8 @@ def test_after_a_state_of_ones_own_a_module_is_new_once_the_trained_ones_have_re
                 peer.average(new, kind="gradient")
             return flatten(new).tobytes() if saved else (old, peer.state_dict())
 
-    results, texts = spawn_and_record(partial(train, spawn_and_record(train)[0]))
+    results, texts = spawn_and_record(partial(train, spawn_and_record(train)[0]), screen="median")
+    texts = [text for text in texts if "peer.agree" in text]
     agrees = passes_old and not is_earlier
     assert (len({*results}), len(texts)) == ((1, 0) if agrees else (4, 4))
 

@@ -229,3 +229,18 @@ def test_files_of_earlier_releases_restore_also_after_a_death(tmp_path, more):
     with pytest.warns(UserWarning, match="an earlier release"), pytest.warns(UserWarning, match="rank 2 did not save"):
         assert dmtl.spawn(train, ranks=3) == [({"epoch": 10}, w, 10) for w in (10, 10, 3)]
     assert not [*tmp_path.glob("saved-0*")]
+
+
+def test_a_loop_that_saves_without_restoring_leaves_earlier_checkpoints_unless_it_may_overwrite(tmp_path):
+    def save_thrice(**settings):
+        with dmtl.join(out=str(tmp_path), **settings) as peer:
+            for step in range(3):
+                peer.save(step=step)
+
+    save_thrice()
+    earlier_files = files(tmp_path, 0)
+    with pytest.raises(dmtl.ConfigError, match=r"Call peer\.restore first"):
+        save_thrice()
+    assert files(tmp_path, 0) == earlier_files
+    save_thrice(overwrite=True)
+    assert not {*files(tmp_path, 0)} & {*earlier_files}

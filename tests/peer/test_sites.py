@@ -124,18 +124,6 @@ def test_the_best_offer_replaces_no_common_start_and_brings_no_dead_one(monkeypa
     assert after[0] in before[:3]
 
 
-def test_an_average_of_models_that_were_drawn_apart_says_so_and_agree_mends_it():
-    def train(agrees):
-        with dmtl.join(topology="complete") as peer:
-            torch.manual_seed(peer.rank)
-            model = torch.nn.Linear(20, 20)
-            return float(peer.average(peer.agree(model) if agrees else model).weight.detach().norm())
-
-    with pytest.warns(UserWarning, match=r"leaves 5\d% of the norm .* Call peer.agree"):
-        shrunk = dmtl.spawn(lambda: train(False), ranks=3)
-    assert min(dmtl.spawn(lambda: train(True), ranks=3)) > 1.5 * max(shrunk)
-
-
 def test_the_product_of_averaged_factors_misses_their_covariance_which_is_0_for_a_frozen_factor():
     def train(frozen):
         with dmtl.join(topology="complete") as peer:
