@@ -31,7 +31,7 @@ from dmtl.study._cells import SCALING_ADVICE
 from dmtl.study._figures import choose_width, compose_caption, make_figure
 from dmtl.study._plots._charts import CHART_TITLES, Sweep, make_chart
 from dmtl.study._plots._scaling import make_scaling_chart
-from dmtl.study._plots.drawing import Plot, draw_plot, render_files
+from dmtl.study._plots.drawing import CURVE_AXES, Plot, draw_plot, render_files
 from dmtl.study._plots.sources import Source
 from dmtl.study._results import Result
 from dmtl.study.statistics import Table
@@ -81,18 +81,28 @@ class Request(NamedTuple):
             raise ConfigError("--label gives two lines the same name. Give each its own.")
         return labels
 
+    def _list_kinds(self) -> Sequence[str]:
+        """Return the kinds of the requested figures. Without ``--plot`` that is curves, or a metric along a setting."""
+        is_setting = self.along not in ("", *CURVE_AXES) or (self.sweep and self.along in self.sweep.grid.over)
+        return self.plots or ["along" if is_setting else "convergence"]
+
     def write(self, sources: Sequence[Source], folder: Path) -> None:
         """Write the requested figures into the ``--figure`` file, or else as PNG and PDF into ``folder``.
 
         Raises ConfigError if the options contradict each other. If a figure cannot be drawn, the others are written
         before it is raised.
         """
-        kinds = self.plots or ["convergence"]
+        kinds = self._list_kinds()
         if self.figure and len(kinds) > 1:
             raise ConfigError(f"--figure names one file, and --plot asks for {len(kinds)} figures. Use --out FOLDER.")
         if self.metric and {"convergence", *CHART_TITLES}.isdisjoint(kinds):
             raise ConfigError(f"--plot {kinds[0]} takes no --metric. Leave it out.")
-        if self.along and {"convergence", "gap"}.isdisjoint(kinds):
+        if self.along not in ("", *CURVE_AXES) and (self.plots or not self.sweep):
+            raise ConfigError(
+                f"--along is {self.along!r}. Curves take rounds, bytes or seconds. A varied setting needs a study, and "
+                "no --plot."
+            )
+        if self.along and {"convergence", "gap", "along"}.isdisjoint(kinds):
             raise ConfigError(f"--plot {kinds[0]} takes no --along. Leave it out.")
         refusals = []
         for kind in kinds:
@@ -143,7 +153,7 @@ class Request(NamedTuple):
         No file is written, and no run is repeated without a request.
         """
         pictures = []
-        for kind in ("table",) * bool(table) + tuple(self.plots or ["convergence"]):
+        for kind in ("table",) * bool(table) + tuple(self._list_kinds()):
             try:
                 content, caption = (
                     _draw_table(table, results) if table and kind == "table" else self._draw_for_page(kind, sources)
@@ -158,7 +168,11 @@ class Request(NamedTuple):
     def _draw_for_page(self, kind: str, sources: Sequence[Source]) -> tuple[bytes, str]:
         """Return a plot as PNG with its caption. Raise ConfigError if it is costly and was not requested."""
         lacks_curves = any(source.losses and not source.course for source in sources)
-        if not self.plots and (lacks_curves or len({source.panel for source in sources}) > _MAX_PAGE_PANELS):
+        if (
+            kind == "convergence"
+            and not self.plots
+            and (lacks_curves or len({source.panel for source in sources}) > _MAX_PAGE_PANELS)
+        ):
             raise ConfigError(f"it would take long. Ask for it with --plot {kind}.")
         plot = self._draw_plot(kind, sources, [".png"])
         return plot.files[".png"], plot.caption
@@ -174,7 +188,7 @@ class Request(NamedTuple):
             return draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
         if not self.sweep:
             raise ConfigError(f"--plot {kind} draws a study, and these folders are runs. See 'dmtl study --help'.")
-        chart = make_chart(kind, self.sweep, self.width)
+        chart = make_chart(kind, self.sweep._replace(along=self.along), self.width)
         return Plot(render_files(kind, chart.figure, chart.records, suffixes), chart.caption, (), chart.text)
 
     def _write_plot(

@@ -44,6 +44,7 @@ __all__ = [
     "ALONE",
     "CONFIDENCE_LEVEL",
     "METHOD_SETTINGS",
+    "STUDY",
     "Cell",
     "Layout",
     "Places",
@@ -72,6 +73,8 @@ METHOD_SETTINGS = ("algorithm", "screen")
 """The settings that make a method. Rows that differ only in these compete with each other."""
 ALONE = "alone"
 """The label of the baseline of learning alone."""
+STUDY = "study"
+"""The heading of the columns in a table of several studies."""
 _COST_NOTE = Note(
     "Costs get no star unless all runs reached one goal, such as --stop gap=1e-6. For the costs to a common distance "
     "from the minimiser, see --plot spectral-gap."
@@ -200,7 +203,7 @@ class Table(NamedTuple):
     notes_file: str = ""
     """The file with the notes that are not essential, or an empty string if there is none."""
     parts: Mapping[str, Table] = MappingProxyType({})
-    """The table of each data set, if these differ in their metric. ``layout.metric`` then lists all metrics."""
+    """The table of each study, or of each data set if these differ in their metric. ``layout.metric`` lists them."""
     long_form: Table | None = None
     """If only graphs compete, the table that programs read, which lists the method and the baseline for each graph."""
     names_worst: bool = False
@@ -216,9 +219,18 @@ class Table(NamedTuple):
 
     def get_metric(self, row: Row, column: str) -> str:
         """Return the metric of a cell."""
-        if self.layout.columns == "data":
-            return self.parts.get(column, self).layout.metric
+        if self.layout.columns in ("data", STUDY):
+            return self.get_part(column).layout.metric
         return next((part for part in self.parts.values() if row in part.rows), self).layout.metric
+
+    def get_part(self, column: str) -> Table:
+        """Return the table of the study or data set that a column shows, if it has one, and otherwise this table."""
+        return self.parts.get(column, self) if self.layout.columns in ("data", STUDY) else self
+
+    def name_seeds(self) -> str:
+        """Return the numbers of seeds of the columns, such as "3 or 5 seeds"."""
+        counts = {self.get_part(column).seeds for column in self.columns} if self.layout.columns == STUDY else ()
+        return f"{' or '.join(map(str, sorted(counts or [self.seeds])))} seeds"
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:

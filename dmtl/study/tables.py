@@ -23,7 +23,6 @@ from html import escape
 from io import StringIO
 from itertools import product
 from math import isinf, isnan, nan
-from textwrap import wrap
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -41,7 +40,7 @@ from dmtl.results.report.formatting import (
     wrap_to_terminal,
 )
 from dmtl.study._comparison import Note
-from dmtl.study.statistics import ALONE, METHOD_SETTINGS, Cell, Table, compute_mean_places, is_alone
+from dmtl.study.statistics import ALONE, METHOD_SETTINGS, STUDY, Cell, Table, compute_mean_places, is_alone
 
 __all__ = [
     "BEYOND_GUARANTEE_TEXT",
@@ -73,8 +72,6 @@ _MARKS = {
 }
 """The sign and the meaning of each mark, by its field of ``Cell``."""
 _LATEX_SIGNS = {"(!)": r"\dag{}", "(u)": r"\ddag{}", "[ ]": r"[\,]", "*": "Bold:"}
-_FOOTNOTE_WIDTH = 56
-"""The smallest width, in characters, to which a LaTeX footnote is wrapped. It fits into a column of a paper."""
 
 
 def format_table(table: Table, format_name: str) -> str:
@@ -102,7 +99,7 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     summary = f"mean over {ranks}"
     if layout.worst_rank:
         summary = f"worst of {ranks}" if table.scored else "worst honest rank of each run"
-    interval = f" +- 95 % interval over {table.seeds} seeds" if table.seeds > 1 else ""
+    interval = f" +- 95 % interval over {table.name_seeds()}" if table.seeds > 1 else ""
     columns = f" by {layout.columns}" if layout.columns else ""
     entries = [("", f"{layout.metric}{columns}: {summary}{interval}.")]
     if any(map(is_alone, table.rows)):
@@ -114,7 +111,11 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     if any(cell.missing for cell in cells):
         entries.append(("missing", "runs that are still to come, before which no competing cell gets a star."))
     for field, (sign, meaning) in _MARKS.items():
-        if any(getattr(cell, field) for cell in cells):
+        if _is_mark_common(table, field):
+            entries.append(
+                ("", f"Every cell{' but learning alone' if any(map(is_alone, table.rows)) else ''} is {meaning}.")
+            )
+        elif any(getattr(cell, field) for cell in cells):
             entries.append((sign, f"{meaning}."))
     if any(cell.own is not None for cell in cells):
         entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
@@ -151,12 +152,18 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
     return [*entries, *(("", sentence) for sentence in (*sentences, *list_table_notes(table)))]
 
 
+def _is_mark_common(table: Table, field: str) -> bool:
+    """Return whether several cells have a mark, and all others show learning alone. One note then replaces it."""
+    marks = [getattr(cell, field) for (row, _), cell in table.cells.items() if not is_alone(row)]
+    return len(marks) > 1 and all(marks)
+
+
 def _name_column(table: Table, column: str) -> str:
     """Return the heading of a column. A numeric value is prefixed with the name of its setting."""
     if not column:
         return "mean" if table.parts else table.layout.metric
-    if table.layout.columns == "data" and column in table.parts:
-        return f"{column} ({table.parts[column].layout.metric})"
+    if (part := table.get_part(column)) is not table:
+        return f"{column} ({part.layout.metric})"
     return f"{table.layout.columns}={column}" if column[0].isdigit() else column
 
 
@@ -256,11 +263,13 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
     """Return the texts of the cells of each row."""
     shown_baselines = {cell.mean for (row, _), cell in table.cells.items() if is_alone(row)}
 
-    def format_cell(cell: Cell | None) -> _CellText:
+    signs = {field: sign for field, (sign, _) in _MARKS.items() if not _is_mark_common(table, field)}
+
+    def format_cell(cell: Cell | None, seeds: int) -> _CellText:
         if cell is None or (cell.failed and not cell.seeds):
             return _CellText("failed" if cell else "-")
-        marks = tuple(sign for field, (sign, _) in _MARKS.items() if getattr(cell, field))
-        shortfall = describe_shortfall(cell, table.seeds)
+        marks = tuple(sign for field, sign in signs.items() if getattr(cell, field))
+        shortfall = describe_shortfall(cell, seeds)
         worst = cell.worst if table.names_worst and cell.is_worst_distinct else ""
         if isinf(cell.mean):
             return _CellText("diverged", shortfall=shortfall, marks=marks, worst=worst)
@@ -272,7 +281,10 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
         spread = _format_spread(cell.spread, mean)
         return _CellText(mean, spread, cell.best, unpersonalised_mean, shortfall, marks, alone, worst, all_honest)
 
-    return [[format_cell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
+    seeds = {
+        column: (table.get_part(column) if table.layout.columns == STUDY else table).seeds for column in table.columns
+    }
+    return [[format_cell(table.cells.get((row, column)), seeds[column]) for column in seeds] for row in table.rows]
 
 
 def _format_number(value: float) -> str:
@@ -436,7 +448,7 @@ def format_html(table: Table) -> str:
 
 
 def _format_latex(table: Table) -> str:
-    """Return a tabular for booktabs. Its footnotes have the essential notes, and a comment has all."""
+    """Return a tabular for booktabs, with the essential notes in a paragraph below it, and all in a comment."""
     table = _drop_common_method(table)
     layout = table.layout
     label_count = len(layout.rows)
@@ -446,7 +458,7 @@ def _format_latex(table: Table) -> str:
         rf"\begin{{tabular}}{{@{{}}{'l' * column_count}@{{}}}}",
         r"\toprule",
     ]
-    if layout.columns:
+    if layout.columns not in ("", STUDY):
         lines.append(
             "& " * label_count
             + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.escape_latex(layout.columns)}}} \\"
@@ -464,26 +476,14 @@ def _format_latex(table: Table) -> str:
             for name, value in zip(layout.rows, row, strict=True)
         ]
         lines.append(" & ".join([*labels, *map(_format_latex_cell, cells)]) + r" \\")
-    lines.append(r"\bottomrule")
-    # A footnote that is wider than the table would stretch its last column.
-    plain_lines = _list_lines(table, lambda cell: cell.join("+"), str)
-    width = max(_FOOTNOTE_WIDTH, sum(max(map(len, column)) + 2 for column in zip(*plain_lines[1:], strict=True)))
+    lines += [r"\bottomrule", r"\end{tabular}", r"\par\smallskip", r"\parbox{\linewidth}{\footnotesize\raggedright"]
     (_, headline), *entries = _list_legend_entries(table)
     metric = name_metric(layout.metric)
     for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
-        prefix = _LATEX_SIGNS.get(sign, "")
-        entry_text = f"{sign}: {text}" if sign and not prefix else text
-        for line in _wrap_footnote(entry_text, width):
-            footnote = f"{prefix} {texts.escape_latex(line)}".strip().replace("+-", r"$\pm$").replace("--", "-{}-")
-            lines.append(rf"\multicolumn{{{column_count}}}{{@{{}}l@{{}}}}{{\footnotesize {footnote}}} \\")
-            prefix = ""
-    return "\n".join([*lines, r"\end{tabular}", ""])
-
-
-def _wrap_footnote(text: str, width: int) -> list[str]:
-    """Return the lines of a footnote. A spec that is wider than a line breaks at its commas where it can."""
-    words = [word.replace(",", ", ").strip() if len(word) > width else word for word in text.split()]
-    return wrap(" ".join(words), width, break_on_hyphens=False)
+        prefix = _LATEX_SIGNS.get(sign) or (f"{sign}:" if sign else "")
+        note = f"{prefix} {texts.escape_latex(text)}".strip().replace("+-", r"$\pm$").replace("--", "-{}-")
+        lines.append(re.sub(r"(?<!\\)([,/])(?=\S)", r"\1\\allowbreak{}", note))  # A spec or a path is one long word.
+    return "\n".join([*lines, "}", ""])
 
 
 def _drop_common_method(table: Table) -> Table:
@@ -502,8 +502,8 @@ def _drop_common_method(table: Table) -> Table:
 
 
 def _name_latex_column(table: Table, column: str) -> str:
-    if table.layout.columns == "data" and column in table.parts:
-        return f"{column} ({name_metric(table.parts[column].layout.metric)})"
+    if (part := table.get_part(column)) is not table:
+        return f"{column} ({name_metric(part.layout.metric)})"
     return column or name_metric(_name_column(table, column))
 
 

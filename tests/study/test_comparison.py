@@ -162,7 +162,7 @@ def test_every_form_of_a_table_names_the_differences(command):
         assert all(f"{count} for byzantine=" in form for count in rounds)
         assert "b of trimmed-mean: 1 for byzantine=0; 2 for byzantine=2" in form
         assert "laplacian has solver=gradient" in form
-    brief = [" ".join(line.partition(r"\footnotesize")[2].removesuffix(r"} \\") for line in latex.splitlines())]
+    brief = [latex.partition(r"\footnotesize")[2]]
     brief += [command(f"report study --format {form}") for form in ("text", "markdown")]
     brief += [Path("study/figure.txt").read_text()]
     for form in brief:

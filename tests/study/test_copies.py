@@ -92,7 +92,7 @@ def test_the_budget_that_the_note_advises_makes_open_budgets_equal(tmp_path):
     options = {"ranks": 12, "topology": "random-regular:d=4", "byzantine": 4}
     is_equal, notes = study("screen", ["trimmed-mean", f"{OWN}trim"], **options, out=tmp_path)
     assert not is_equal
-    assert "budget" in "".join(re.findall(r"footnotesize.*", (tmp_path / "table.tex").read_text()))
+    assert "budget" in (tmp_path / "table.tex").read_text().partition("footnotesize")[2]
     assert "That can raise errors where more neighbours attack." in notes
     advice = re.search(r"values of --over, as in (\S+) and (\S+)\.", notes).groups()
     is_equal, notes = study("screen", [*advice], **options)

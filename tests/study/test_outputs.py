@@ -197,7 +197,7 @@ def test_the_graphs_of_one_method_compete_and_programs_still_find_a_baseline_for
 def test_graphs_of_one_size_share_the_baseline_that_each_would_have():
     result = run_study({"topology": ["ring", "torus:2x4", "file:abilene"], "byzantine": [0]}, rounds=1, seeds=1)
     assert len({*result._grid.references.values()}) == 2
-    assert len(result.plot().axes) == 3
+    assert len(result.plot().axes) == 1  # One count of attackers gives no curves.
     for topology, rows in result.runs.groupby("topology"):
         alone = run_once("", {"topology": topology, "algorithm": "local:best=true"})
         assert rows["alone_test_rmse"].tolist() == [row["test_rmse"] for row in alone.rows]
@@ -211,15 +211,17 @@ def test_a_part_knows_the_baselines_of_graphs_of_different_sizes():
 
 def test_a_study_that_loses_to_learning_alone_gives_the_advice_of_a_single_run():
     advice = "'diffusion' fits one model to"
-    assert advice in " ".join(study("--over test=0.3 --rounds 40 --out lost").stderr.split())
+    assert advice in " ".join(study("--algorithm diffusion --over test=0.3 --rounds 40 --out lost").stderr.split())
     assert advice in " ".join(run("report lost").stderr.split())
     assert "is better" not in study("--over test=0.8 --data synthetic:clusters=1,spread=0 --rounds 40").stderr
 
 
 def test_a_long_spec_does_not_widen_the_latex_table():
     data = "synthetic:shape=clustered,clusters=1,spread=0.4,rows=30,features=10,tasks=4"
-    lines = run_study({"test": [0.3]}, data=data, **SMALL).table(format="latex").splitlines()
-    assert max(len(line.partition("footnotesize")[2]) for line in lines) < len(data) - 10
+    latex = run_study({"test": [0.3]}, data=data, **SMALL).table(format="latex").partition("\n")[2]
+    tabular, notes = latex.split(r"\end{tabular}")
+    assert "clusters" not in tabular
+    assert data.replace(",", r",\allowbreak{}") in notes
 
 
 def test_each_number_of_ranks_has_its_own_runs():

@@ -61,7 +61,7 @@ def test_an_exact_method_closes_the_gap_of_its_objective(method):
 
 
 def test_the_gap_under_attack_is_that_of_the_honest_ranks_linear_system():
-    gaps = compute_gaps("--algorithm laplacian --rounds 5 --byzantine 1, --attack sign-flip")
+    gaps = compute_gaps("--algorithm laplacian --topology ring --rounds 5 --byzantine 1, --attack sign-flip")
     run = read_run("run")
     plan = package.plan(parse_config(run.config))
     tasks = [plan.node(rank).task for rank in (2, 3, 0)]
@@ -145,7 +145,11 @@ def test_selected_features_have_their_names_and_changed_data_give_no_gap():
         ("--loss mlp --algorithm diffusion:step_size=0.1", "--plot gap", "linear model"),
         ("--loss mlp --algorithm diffusion:step_size=0.1", "--plot features", "linear models"),
         ("--algorithm ifca", "--plot gap", "no convex objective"),
-        (f"--byzantine 1 --attack {Path(__file__).parents[2]}/examples/attacks.py:Amplify", "--plot gap", "no code"),
+        (
+            f"--algorithm diffusion --byzantine 1 --attack {Path(__file__).parents[2]}/examples/attacks.py:Amplify",
+            "--plot gap",
+            "no code",
+        ),
         ("--algorithm trace-norm --screen auto", "--plot gap", "posterior mean"),
         ("", "--metric accuracy", "no 'accuracy'"),
         ("", "--label other=A", "NAME=LABEL"),
@@ -224,9 +228,9 @@ def test_a_run_whose_bound_is_void_is_marked_as_in_a_study():
     assert plot("run --plot convergence").query("line == 'run'")["beyond_guarantee"].all()
 
 
-def test_a_line_that_leaves_the_axes_keeps_its_ring(monkeypatch):
+def test_a_line_that_leaves_the_axes_keeps_its_hollow_marker(monkeypatch):
     rings = []
-    monkeypatch.setattr(drawing, "draw_rings", lambda axes, _, heights, __: rings.append((heights, axes.get_ylim())))
+    monkeypatch.setattr(drawing, "draw_hollow", lambda axes, _, heights, __: rings.append((heights, axes.get_ylim())))
     call(f"run {DATA} --algorithm diffusion --rounds 30 --out honest")
     call(f"run {DATA} --algorithm diffusion --rounds 30 --byzantine 1 --attack sign-flip:30 --out attacked")
     numbers = plot("honest attacked --plot convergence")
@@ -241,13 +245,13 @@ def test_the_options_of_a_study_are_not_ignored_in_silence():
     assert "--where had no effect" in call("report run --where topology=ring")
     assert "is a study" in call("report run study", 5)
     latex = call("report study --rows algorithm --columns test --format latex")
-    assert r"\footnotesize Averaged over topology: ring; star." in latex
+    assert "Averaged over topology: ring; star." in latex.partition("footnotesize")[2]
 
 
 def test_lines_are_named_by_the_settings_in_which_they_differ():
     for options in ("--screen median", "--screen centred-clipping:tau=1", "--screen centred-clipping:tau=2"):
         for seed in (0, 1):
-            call(f"run {DATA} --rounds 2 --topology complete {options} --seed {seed}")
+            call(f"run {DATA} --algorithm diffusion --rounds 2 --topology complete {options} --seed {seed}")
     folders = sorted(Path("runs").iterdir())
     numbers = plot(" ".join(map(str, folders)))
     assert {*numbers["line"]} == {"learning alone", "median", "centred-clipping, tau=1.0", "centred-clipping, tau=2.0"}

@@ -34,7 +34,7 @@ def make_table(is_unconverged, beyond=False):
 @pytest.mark.parametrize(
     ("is_unconverged", "marks"),
     [
-        (lambda screen, attack: True, 17),
+        (lambda screen, attack: True, 0),
         (lambda screen, attack: screen != "median", 13),
         (lambda screen, attack: (screen, attack) != ("median", "none"), 16),
         (lambda screen, attack: screen == "median", 5),
@@ -42,7 +42,7 @@ def make_table(is_unconverged, beyond=False):
 )
 def test_each_cell_shows_its_mark_even_if_nearly_all_share_it(is_unconverged, marks):
     table = make_table(is_unconverged)
-    assert "(u): not converged" in format_table(table, "text")
+    assert ("(u): not converged" if marks else "but learning alone is not converged") in format_table(table, "text")
     assert format_table(table, "text").count("(u)") == format_table(table, "latex").count(r"\ddag") == marks
     unconverged = sum(cell.unconverged for cell in table.cells.values())
     assert format_table(table, "json").count('"unconverged": 1') == unconverged

@@ -35,8 +35,10 @@ PAPER_STYLE: Any = {"font.size": 8, "legend.fontsize": 7, "pdf.fonttype": 42}
 ALONE_LINE: Mapping[str, Any] = MappingProxyType(
     {"color": "black", "linestyle": "--", "linewidth": 1.1, "label": "learning alone"}
 )
+BAR_STYLE: Mapping[str, Any] = MappingProxyType({"linewidth": 0.8, "alpha": 0.45, "zorder": 1.5})
+"""The style of an interval, which lies pale behind its mean."""
 OFF_SCALE = "diverged or off the scale"
-_RING_LABEL = "no guarantee"
+_HOLLOW_LABEL = "no guarantee"
 _CAPTION_PREFIX = b"Figure. "
 """The beginning of every caption, which distinguishes a caption file from a text file of the user."""
 
@@ -81,11 +83,12 @@ def style_axes(axes: Axes) -> None:
     axes.grid(True, axis="y", color="#dddddd", linewidth=0.7)
 
 
-def draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", **style: Any) -> None:
-    """Draw rings around the points that no guarantee covers; ``across`` and ``up`` are their x and y values."""
+def draw_hollow(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", marker: str = "o") -> None:
+    """Draw hollow markers for the points that no guarantee covers; ``across`` and ``up`` are their x and y values."""
     if np.size(across):
-        axes.scatter(across, up, s=60, facecolors="none", edgecolors=[colour], linewidths=0.7, zorder=3, **style)
-        axes.scatter([], [], s=40, facecolors="none", edgecolors="0.3", linewidths=0.7, label=_RING_LABEL)
+        style: dict[str, Any] = {"s": 18, "facecolors": "white", "linewidths": 0.9}
+        axes.scatter(across, up, marker=marker, edgecolors=[colour], zorder=3, clip_on=False, in_layout=False, **style)
+        axes.scatter([], [], edgecolors="0.3", label=_HOLLOW_LABEL, **style)
 
 
 def add_legend(figure: Figure, title: str = "") -> None:
@@ -95,7 +98,7 @@ def add_legend(figure: Figure, title: str = "") -> None:
         for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
             handles[fill(label, int(14 * figure.get_figwidth()))] = handle
     labels = sorted(
-        handles, key=lambda label: (label in (OFF_SCALE, _RING_LABEL), label.startswith(ALONE_LINE["label"]))
+        handles, key=lambda label: (label in (OFF_SCALE, _HOLLOW_LABEL), label.startswith(ALONE_LINE["label"]))
     )
     style: dict[str, Any] = {"loc": "outside upper center", "title": title or None, "frameon": False}
     for columns in sorted({ceil(len(labels) / rows) for rows in range(1, len(labels) + 1)}, reverse=True):

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 __all__ = [
+    "FEW_RANKS",
     "RELATIVE_USE_LABEL",
     "TRUST_LABEL",
     "compute_relative_use",
@@ -39,7 +40,7 @@ RELATIVE_USE_LABEL = "use of a message / an even share"
 """The label of the colour bar for ``compute_relative_use``."""
 MAX_NAMED_RANKS = 60
 """The largest number of ranks for which the nodes are labelled."""
-_FEW_RANKS = 12
+FEW_RANKS = 12
 """With at most this many ranks, a random or given graph is drawn on a circle, where no link crosses a rank or its name.
 """
 UNJUDGED_COLOUR = "#bbbbbb"
@@ -69,7 +70,7 @@ def compute_relative_use(trust: NDArray[np.float64]) -> NDArray[np.float64]:
 def plot_trust_map(run: Run, title: str) -> Figure:
     """Return a figure of the graph, whose arrows show the relative use of each message at the last evaluation."""
     growth = float(np.clip(run.size / MANY_RANKS, 1, 2.5)) ** 0.5  # Each rank keeps its area, up to a page's width.
-    figure = make_empty_figure(4.4, 4.0) if run.size <= _FEW_RANKS else make_empty_figure(6.4 * growth, 5.4 * growth)
+    figure = make_empty_figure(4.4, 4.0) if run.size <= FEW_RANKS else make_empty_figure(6.4 * growth, 5.4 * growth)
     axes = figure.add_subplot()
     _add_legend(figure, axes, run, draw_trust(axes, run, title, is_relative=True))
     return figure
@@ -85,7 +86,7 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
 
     axes.set_axis_off()
     axes.set_aspect("equal")
-    axes.margins(0.22 if run.size <= _FEW_RANKS else 0.1)
+    axes.margins(0.22 if run.size <= FEW_RANKS else 0.1)
     axes.set_title(escape_label(title), fontsize=11)
     positions = _lay_out_run(run)
     size = scale**2 * float(np.clip(4400 / run.size, 25, 220))
@@ -108,7 +109,7 @@ def _lay_out_run(run: Run) -> Positions:
     graph.add_nodes_from(range(run.size))
     graph.add_edges_from((source, rank.rank) for rank in run.ranks for source in rank.sources)
     spec = dict(run.config.get("topology", {"name": "unknown"}))
-    is_small_random = run.size <= _FEW_RANKS and spec["name"] in ("random-regular", "erdos-renyi", "graph")
+    is_small_random = run.size <= FEW_RANKS and spec["name"] in ("random-regular", "erdos-renyi", "graph")
     return dict(enumerate(lay_out_graph(graph, {"name": "ring"} if is_small_random else spec)))
 
 

@@ -20,7 +20,12 @@ from dmtl.study.statistics import Layout, check_layout
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-CHART_TITLES = {"breakdown": "Breakdown", "spectral-gap": "Cost by the spectral gap"}
+CHART_TITLES = {
+    "breakdown": "Breakdown",
+    "spectral-gap": "Cost by the spectral gap",
+    "tasks": "The gain of each task",
+    "along": "Along a setting",
+}
 """The title of each kind on the page of a study."""
 
 
@@ -33,6 +38,8 @@ class Sweep(NamedTuple):
     layout: Layout
     folder: Path | None = None
     """The folder of the study. It is None in Python, where the user's code may run again."""
+    along: str = ""
+    """The setting on the horizontal axis of the kind "along"."""
 
     @property
     def included(self) -> list[Result]:
@@ -60,7 +67,7 @@ class Chart(NamedTuple):
 def make_chart(kind: str, sweep: Sweep, width: int = 0) -> Chart:
     """Return a chart that is ``width`` columns of a paper wide, or as wide as it needs if ``width`` is 0."""
     if kind not in CHART_TITLES:
-        raise ConfigError(f"kind is {kind!r}. Give {' or '.join(map(repr, CHART_TITLES))}, or leave it out.")
+        raise ConfigError(f"kind is {kind!r}. Give 'breakdown', 'spectral-gap' or 'tasks', or leave it out.")
     if sweep.layout.against or sweep.layout.worst or sweep.layout.worst_rank:
         raise ConfigError(f"against and worst are for the table of a study. Leave them out of {kind!r}.")
     check_layout(sweep.layout, sweep.grid.over, with_reference=False)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import csv
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -29,22 +29,26 @@ from dmtl.results.report._canvas import (
     WIDTHS,
     add_legend,
     choose_scale,
-    draw_rings,
+    draw_hollow,
     fix_layout,
+    limit_to_rates,
     make_panels,
     mark_sparse_points,
     render_figure,
     style_axes,
 )
-from dmtl.results.report.figures import COLOURS, MAX_DRAWN_VALUE, STYLES, name_metric_for_axis
+from dmtl.results.report.figures import COLOURS, MAX_DRAWN_VALUE, RED, STYLES, name_metric_for_axis
 from dmtl.results.report.formatting import shorten_name
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.reader import RankRun, Run
-from dmtl.results.report.trust_map import TRUST_LABEL, draw_trust
+from dmtl.results.report.trust_map import FEW_RANKS, TRUST_LABEL, draw_trust, make_trust_colour_map
 from dmtl.study._figures import has_common_unit
+from dmtl.study._plots._task_order import order_members
 from dmtl.study._plots.course import MAX_DRAWN_FEATURES, MAX_DRAWN_RANKS, Course, Member, RedrawnCourse, align_curves
 from dmtl.study._plots.sources import Source, describe_redrawn_lines
+from dmtl.study._scored_ranks import RATES
+from dmtl.study.runs import show_progress
 from dmtl.study.tables import BEYOND_GUARANTEE_TEXT, UNCONVERGED_TEXT
 
 if TYPE_CHECKING:
@@ -52,14 +56,16 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 Records = list[dict[str, Any]]
-_MAX_PANELS = 24
-_MAX_TICK_LABELS = 30
+MAX_PANELS = 24
+MAX_TICK_LABELS = 30
+CURVE_AXES = ("rounds", "bytes", "seconds")
 _AXIS_LABELS = {
     "accuracy": "test accuracy",
     "disagreement": "disagreement of neighbours",
     "gap": "optimality gap",
     "rounds": "round",
     "bytes": "bytes sent by a rank",
+    "seconds": "seconds",
 }
 
 
@@ -80,8 +86,8 @@ def draw_plot(
 ) -> Plot:
     """Return a figure that is ``width`` columns of a paper wide, or as wide as its panels need if ``width`` is 0.
 
-    Curves are drawn over ``x_quantity``, which is "rounds" or "bytes". Raises ConfigError if the figure would be empty
-    or have too many panels.
+    Curves are drawn over ``x_quantity``, which is one of ``CURVE_AXES``. Raises ConfigError if the figure would be
+    empty or have too many panels.
     """
     import_optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
@@ -90,20 +96,27 @@ def draw_plot(
     lines = defaultdict[tuple[str, str], list[Source]](list)
     for source in sorted(sources, key=lambda source: source.seed):
         lines[source.panel, source.line].append(source)
-    if (count := len(lines if kind in _LEARNED_PLOTS else {panel for panel, _ in lines})) > _MAX_PANELS:
+    if (count := len(lines if kind in _LEARNED_PLOTS else {panel for panel, _ in lines})) > MAX_PANELS:
         raise ConfigError(
-            f"the figure {kind!r} would have {count} panels. Choose at most {_MAX_PANELS}, in a study by --where."
+            f"the figure {kind!r} would have {count} panels. Choose at most {MAX_PANELS}, in a study by --where."
         )
-    courses = {}
-    omitted_lines = defaultdict[str, list[str]](list)
-    for key, seeds in lines.items():
+    courses = defaultdict[tuple[str, str], list[Course]](list)
+    reasons: dict[tuple[str, str], str] = {}
+    runs = [
+        (key, source) for key, seeds in lines.items() for source in (seeds[:1] if kind in _LEARNED_PLOTS else seeds)
+    ]
+    pending_runs: Iterator[Any] = iter(runs)
+    pending_runs = show_progress(pending_runs, len(runs), quiet=metric not in ("gap", "objective", "disagreement"))
+    for key, source in pending_runs:
         try:
-            courses[key] = [
-                _get_course(seed_source, kind, metric)
-                for seed_source in (seeds[:1] if kind in _LEARNED_PLOTS else seeds)
-            ]
+            if key not in reasons:
+                courses[key].append(_get_course(source, kind, metric, x_quantity))
         except ConfigError as error:  # A line of the remaining seeds would flatter its method.
-            omitted_lines[str(error)].append(_name_line(key))
+            reasons[key] = str(error)
+            del courses[key]
+    omitted_lines = defaultdict[str, list[str]](list)
+    for key, reason in reasons.items():
+        omitted_lines[reason].append(_name_line(key))
     omissions = [
         f"Left out {join_first_items([*map(repr, names)], 3)}: {reason}." for reason, names in omitted_lines.items()
     ]
@@ -122,7 +135,7 @@ def draw_plot(
             figure, records, notes = _draw_convergence(
                 courses, lines, lines_beyond_guarantee, metric, x_quantity, inches
             )
-        notes += [f"{'(!)' if kind in _LEARNED_PLOTS else 'Ringed'}: {BEYOND_GUARANTEE_TEXT}."] * bool(
+        notes += [f"{'(!)' if kind in _LEARNED_PLOTS else 'Hollow'}: {BEYOND_GUARANTEE_TEXT}."] * bool(
             lines_beyond_guarantee
         )
         for remark in sorted({source.remark for source in sources} - {""}):
@@ -151,13 +164,15 @@ def _name_line(key: tuple[str, str]) -> str:
     return ", ".join(filter(None, key))
 
 
-def _get_course(source: Source, kind: str, metric: str) -> Course:
+def _get_course(source: Source, kind: str, metric: str, x_quantity: str) -> Course:
     """Return the course of a run. Raise ConfigError if it lacks the numbers that the figure shows."""
     course = source.get_course("" if kind in _LEARNED_PLOTS else metric or "loss")
     if kind not in _LEARNED_PLOTS:
         names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
         if source.losses and any(course.curves.get("bytes", ())) and "disagreement" not in course.curves:
             names.append("disagreement")  # Repeating the run gives it.
+        if x_quantity == "seconds" and "seconds" not in names:
+            raise ConfigError("it has not stored its seconds by round")
         if metric != "gap" and (metric or "loss") not in names:
             raise ConfigError(f"it has no {metric or 'loss'!r}, only {', '.join(names) or 'its start'}")
     elif not any(getattr(member, _LEARNED_PLOTS[kind].field) for member in course.members):
@@ -195,6 +210,8 @@ def _draw_convergence(
         for line, seeds in lines.items():
             name = "bound" if panel_metric == "gap" and any("gap" not in curves for curves in seeds) else panel_metric
             points = points_by_panel[panel][line] = _average_seeds(seeds, name)
+            if x_quantity == "seconds":
+                points["seconds"] = align_curves(seeds, "seconds")[1].mean(axis=0)[: len(points["mean"])]
             if is_sampled and any(SAMPLED_ROWS in curves for curves in seeds):
                 points[SAMPLED_ROWS] = align_curves(seeds, SAMPLED_ROWS)[1].max(axis=0)[: len(points["mean"])]
             label = line + " (certificate)" * (name != panel_metric)
@@ -222,16 +239,21 @@ def _draw_convergence(
             axes.set_yscale("log")
         elif panel_metric != "accuracy":
             choose_scale(axes)
-    has_clipped_curves = False
+    has_clipped_curves = has_cut_starts = False
+    limits = {axes: axes.get_ylim() for axes in grid}
     for axes, panel in zip(grid, panels, strict=True):
         if (panel_metric := metrics[panel]) in (*METRICS, "loss", "objective"):
             has_clipped_curves |= _clip_exploding_errors(
                 axes, [curves[panel_metric] for curves in (all_runs if has_shared_scale else runs[panel])]
             )
+        if panel_metric in (*METRICS, "accuracy") and axes.get_ylim() == limits[axes]:  # A shared axis is cut once.
+            has_cut_starts |= _spread_ends(axes, panel_metric == "accuracy")
+        if panel_metric in RATES:
+            limit_to_rates(axes)
         for line, points in points_by_panel[panel].items():
             if (panel, line) in lines_beyond_guarantee:
                 last_visible_index = np.flatnonzero(points["mean"] <= axes.get_ylim()[1])[-1:]
-                draw_rings(
+                draw_hollow(
                     axes,
                     points[x_quantity][last_visible_index],
                     points["mean"][last_visible_index],
@@ -239,6 +261,11 @@ def _draw_convergence(
                 )
     add_legend(figure)
     notes = _describe_curves(records, x_quantity) + ["Errors that explode leave the axes."] * has_clipped_curves
+    if has_cut_starts:
+        notes.append("The axis leaves out the start of the curves, so that their ends can be told apart.")
+    if x_quantity == "seconds":
+        notes.append("Seconds are wall time with the evaluations; a simulation computes all ranks in one process.")
+        records = [{**record, "seconds": record.get("seconds", 0.0)} for record in records]
     if is_sampled:
         notes.append(sampling_note)
         records = [record | {SAMPLED_ROWS: record.get(SAMPLED_ROWS, 0.0)} for record in records]
@@ -297,7 +324,7 @@ def _scale_x_axis(axes: Axes, lines: Sequence[Vec], x_quantity: str) -> None:
     """Set the scale, limits and ticks of the horizontal axis for lines with these rounds or bytes."""
     from matplotlib.ticker import EngFormatter
 
-    axes.locator_params(axis="x", nbins=5, integer=True)
+    axes.locator_params(axis="x", nbins=5, integer=x_quantity != "seconds")
     ends = [positions[positions > 0].max() for positions in lines if (positions > 0).any()]
     if not ends:
         axes.set_xlim(0, 1)
@@ -321,6 +348,24 @@ def _clip_exploding_errors(axes: Axes, curves: Sequence[Sequence[float | None]])
     if has_exploded:
         axes.set_ylim(min_error / 1.3, 10 * initial_error)
     return has_exploded
+
+
+def _spread_ends(axes: Axes, is_rising: bool) -> bool:
+    """Cut off the poor end of the vertical axis if the curves' last values crowd, and return whether it was cut."""
+    scale = axes.yaxis.get_transform()
+    sign = -1 if is_rising else 1
+    lines = [line for panel in axes.get_shared_y_axes().get_siblings(axes) for line in panel.get_lines()]
+    curves = [sign * scale.transform(np.array(line.get_ydata(), float)) for line in lines]
+    curves = [curve[np.isfinite(curve)] for curve in curves if np.isfinite(curve).any()]
+    ends = [curve[-1] for curve in curves]
+    worst_limit = max(sign * scale.transform(np.array(axes.get_ylim())))
+    spread = max(ends, default=0) - min(ends, default=0)
+    if not 0.002 * (worst_limit - min(ends, default=0)) < spread < 0.25 * (worst_limit - min(ends, default=0)):
+        return False
+    best = min(curve.min() for curve in curves)
+    worst = max(ends) + max(1.5 * spread, 0.1 * (worst_limit - max(ends)))
+    axes.set_ylim(*sorted(scale.inverted().transform(sign * np.array([best - 0.08 * (worst - best), worst]))))
+    return True
 
 
 def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str, Any]:
@@ -401,30 +446,33 @@ def _draw_learned_structure(
     feature_count = max(len(seeds[0].features) for seeds in courses.values())
     figure, grid = make_panels(titles, width, 3.2, 1.5 + 0.09 * feature_count if kind == "features" else 2.8)
     records = []
-    for axes, (key, (course,)) in zip(grid, courses.items(), strict=True):
+    all_courses = [course for (course,) in courses.values()]
+    for axes, key, course, members in zip(grid, courses, all_courses, order_members(all_courses), strict=True):
         facts = {"panel": key[0], "line": key[1], "beyond_guarantee": int(key in lines_beyond_guarantee)}
-        records += [facts | record for record in _LEARNED_PLOTS[kind].draw(axes, course)]
-    return figure, records, [_LEARNED_PLOTS[kind].note]
+        records += [facts | record for record in _LEARNED_PLOTS[kind].draw(axes, course, members)]
+    images = [image for axes in grid for image in axes.images]
+    if images and kind != "features":  # All matrices get one scale.
+        low, high = min(image.get_clim()[0] for image in images), max(image.get_clim()[1] for image in images)
+        for image in images:
+            image.set(clim=(low, high), **({"cmap": "RdBu"} if low < 0 else {}))
+    notes = [_LEARNED_PLOTS[kind].note]
+    if kind == "trust":
+        notes += [
+            note for note, is_drawn in zip(_TRUST_NOTES, (len(images) < len(grid), images), strict=True) if is_drawn
+        ]
+    return figure, records, notes
 
 
-def _draw_relations(axes: Axes, course: Course) -> Records:
-    """Draw the matrix of similarities between the tasks' models, and return its numbers."""
-    from scipy.cluster.hierarchy import leaves_list, linkage
-
-    members = [member for member in course.members if member.relations]
+def _draw_relations(axes: Axes, course: Course, members: Sequence[Member]) -> Records:
+    """Draw the matrix of similarities between the models of the ordered ``members``, and return its numbers."""
+    related_ranks = [member.rank for member in course.members if member.relations]
+    members = [member for member in members if member.relations]
     matrix = np.array([member.relations for member in members], float)
-    distances = np.maximum(1 - np.nan_to_num(matrix[np.triu_indices(len(members), 1)]), 0)
-    order = sorted(leaves_list(linkage(distances, "average")), key=lambda index: members[index].cluster or 0)
-    members = [members[index] for index in order]
-    matrix = matrix[np.ix_(order, order)]
+    matrix = matrix[:, [related_ranks.index(member.rank) for member in members]]
     min_relation = np.nanmin(matrix, initial=0.9)
     colours = {"cmap": "RdBu", "vmin": -1} if min_relation < 0 else {"cmap": "Blues", "vmin": min_relation}
-    _draw_matrix(
-        axes, matrix, members, [_name_task(row_member) for row_member in members], course.relation, vmax=1, **colours
-    )
-    for border in np.flatnonzero(np.diff([member.cluster or 0 for member in members])):
-        axes.axhline(border + 0.5, color="black", linewidth=1)
-        axes.axvline(border + 0.5, color="black", linewidth=1)
+    _draw_matrix(axes, matrix, members, [*map(_name_task, members)], course.relation, vmax=1, **colours)
+    _divide_clusters(axes, members)
     return [
         {
             "rank": row_member.rank,
@@ -438,7 +486,17 @@ def _draw_relations(axes: Axes, course: Course) -> Records:
     ]
 
 
-def _draw_features(axes: Axes, course: Course) -> Records:
+def _divide_clusters(axes: Axes, members: Sequence[Member]) -> None:
+    """Draw lines between the clusters that a method has assigned, if the ``members`` of each stand together."""
+    clusters = [member.cluster or 0 for member in members if member.relations]
+    borders = np.flatnonzero(np.diff(clusters))
+    is_aligned = all(member.relations for member in members[: len(clusters)])
+    for border in borders if is_aligned and len(borders) < len({*clusters}) else ():
+        axes.axhline(border + 0.5, color="black", linewidth=1)
+        axes.axvline(border + 0.5, color="black", linewidth=1)
+
+
+def _draw_features(axes: Axes, course: Course, _: Sequence[Member]) -> Records:
     """Draw the magnitude of each task's coefficient for each feature, and return these numbers."""
     members = [member for member in course.members if member.weights]
     magnitudes = np.ma.masked_equal([member.weights for member in members], 0).T
@@ -460,7 +518,7 @@ def _draw_matrix(
     axes.figure.colorbar(image, cax=axes.inset_axes((1.04, 0, 0.05, 1)), label=escape_label(label))
     column_labels = [_name_task(task) for task in tasks]
     for axis, names in ((axes.xaxis, column_labels), (axes.yaxis, rows)):
-        tick_labels = names if len(names) <= _MAX_TICK_LABELS else []
+        tick_labels = names if len(names) <= MAX_TICK_LABELS else []
         axis.set_ticks(range(len(tick_labels)), tick_labels, fontsize=6 if len(tick_labels) <= 20 else 5)
     axes.tick_params(length=0)
     axes.tick_params(axis="x", rotation=90 * (len("".join(column_labels)) > 24))
@@ -471,16 +529,47 @@ def _name_task(member: Member) -> str:
     return escape_label(shorten_name(member.label.removeprefix("rank "), 14), member.rank)
 
 
-def _draw_trust_graph(axes: Axes, course: Course) -> Records:
-    """Draw the graph with the trust on each link, and return these numbers."""
-    byzantine_ranks = tuple(member.rank for member in course.members if member.byzantine)
+def _draw_trust(axes: Axes, course: Course, members: Sequence[Member]) -> Records:
+    """Draw the trust on each link, as a graph or for many ranks as a matrix, and return these numbers."""
+    byzantine_ranks = tuple(member.rank for member in members if member.byzantine)
+    if len(members) > FEW_RANKS:
+        _draw_trust_matrix(axes, members)
+    else:
+        _draw_trust_graph(axes, course, byzantine_ranks)
+    return [
+        {
+            "rank": receiver.rank,
+            "task": receiver.label,
+            "sender": source,
+            "sender_is_byzantine": int(source in byzantine_ranks),
+            "trust": trust,
+        }
+        for receiver in course.members
+        for source, trust in zip(receiver.sources, receiver.trust, strict=True)
+    ]
+
+
+def _draw_trust_matrix(axes: Axes, members: Sequence[Member]) -> None:
+    """Draw a row for each receiver and a column for each sender. The rows of Byzantine ranks stay empty."""
+    trust = [{} if member.byzantine else dict(zip(member.sources, member.trust, strict=True)) for member in members]
+    matrix = np.array([[row.get(sender.rank) for sender in members] for row in trust], float)
+    style = {"cmap": make_trust_colour_map("#eeeeee"), "vmin": 0, "vmax": np.nanmax(matrix, initial=0.01)}
+    _draw_matrix(axes, matrix, members, [*map(_name_task, members)], TRUST_LABEL, **style)
+    _divide_clusters(axes, members)
+    columns = [index for index, member in enumerate(members) if member.byzantine]
+    axes.plot(columns, columns, "s", color=RED, markersize=min(3.5, 110 / len(members)))
+    axes.set(xlabel="sender", ylabel="receiver")
+
+
+def _draw_trust_graph(axes: Axes, course: Course, byzantine_ranks: tuple[int, ...]) -> None:
+    """Draw the graph with the trust on each link."""
     ranks = []
-    for receiver in course.members:  # Numbers fit into the nodes of a small figure, and names would not.
+    for receiver in course.members:
         table = {"round": np.ones(1), "trust": np.array([receiver.trust], float)}
         ranks.append(
             RankRun(
                 receiver.rank,
-                str(receiver.rank),
+                shorten_name(receiver.label.removeprefix("rank "), 14),
                 receiver.byzantine,
                 (*receiver.sources,),
                 (),
@@ -499,30 +588,24 @@ def _draw_trust_graph(axes: Axes, course: Course) -> Records:
     title = axes.get_title()
     axes.figure.colorbar(draw_trust(axes, run, "", scale=0.7), ax=axes, shrink=0.8, label=TRUST_LABEL)
     axes.set_title(title, fontsize=8)
-    axes.margins(0.08)
-    return [
-        {
-            "rank": receiver.rank,
-            "task": receiver.label,
-            "sender": source,
-            "sender_is_byzantine": int(source in byzantine_ranks),
-            "trust": trust,
-        }
-        for receiver in course.members
-        for source, trust in zip(receiver.sources, receiver.trust, strict=True)
-    ]
+    axes.margins(0.08 if all(len(rank.label) <= 3 for rank in ranks) else 0.25)
 
 
 class _Learned(NamedTuple):
     """A kind of figure of the learned structure, with its requirement (``need``) and its caption (``note``)."""
 
-    draw: Callable[[Axes, Course], Records]
+    draw: Callable[[Axes, Course, Sequence[Member]], Records]
     field: str
     """The field of ``Member`` that the figure needs."""
     need: str
     note: str
 
 
+_TRUST_NOTES = (
+    "Their links to honest ranks are bold, and grey links were not judged.",
+    "Similar tasks stand side by side, as in the figure relations. Grey cells have no link, or were not judged.",
+)
+"""The sentences on a graph and on a matrix."""
 _LEARNED_PLOTS = {
     "relations": _Learned(
         _draw_relations,
@@ -537,10 +620,6 @@ _LEARNED_PLOTS = {
         f"Up to {MAX_DRAWN_FEATURES} features with the largest coefficients, on the scale of training. White is zero.",
     ),
     "trust": _Learned(
-        _draw_trust_graph,
-        "sources",
-        "a graph",
-        "Trust in the last messages. Red squares are Byzantine ranks, whose links to honest ones are bold. "
-        "Grey links were not judged.",
+        _draw_trust, "sources", "a graph", "Trust in the last messages. Red squares are Byzantine ranks."
     ),
 }
