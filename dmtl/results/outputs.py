@@ -24,7 +24,7 @@ _SIGNS: tuple[tuple[str, bytes, tuple[str, ...]], ...] = (
     (r"study\.json", rb'\{.*"over": \{', ()),
     (r"study\.json", b"", ("runs.jsonl",)),  # A start repairs a damaged grid.
     (r"runs(-\d+)?\.jsonl", rb'\Z|\{"key": ', ()),
-    (r"results\.csv", rb"[^\n]*\bseed,(algorithm,)?(rank|value)\b", ()),
+    (r"results\.csv", rb"[^\n]*\b(seed,([^\n]*,)?rank,task|published,seed,value)", ()),
     (r"table\.csv", rb"[^\n]*,mean,spread,best\b", _STUDY),
     (r"table\.tex", rb"%|.*\\toprule", _STUDY),
     (r"table-notes\.txt", b"", _STUDY),

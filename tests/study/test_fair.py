@@ -239,6 +239,8 @@ def test_a_run_is_another_when_a_file_that_it_reads_has_changed(settings, file, 
 
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("sys.path", [*sys.path])  # Running own.py extends it.
+    for name in ("beside", "parcel", "parcel.inner"):
+        sys.modules.pop(name, None)
     for name in ("sites/a/0.csv", "graph.txt", "parcel/__init__.py", "parcel/inner.py"):
         write(name, "1")
     write("own.py", "import beside")
