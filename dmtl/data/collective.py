@@ -48,6 +48,8 @@ class Collective(ABC):
     """Whether ``deliver`` works, because processes reach each other directly and no launcher sees the messages."""
     survives_deaths = True
     """Whether the job goes on after one of its processes has died."""
+    has_epsilon = False
+    """Whether the run that is being planned promises differential privacy for the user's data."""
 
     def __init__(self, rank: int, size: int) -> None:
         """Store the index ``rank`` of this process and the number ``size`` of all processes."""
@@ -117,6 +119,11 @@ class OwnRanks:
         """Whether the reader has found that every process can read the rows of all tasks."""
         self._cached_answers: dict[str, list[bytes]] = {}
         self._unsent: dict[str, bytes] = {}
+
+    @property
+    def is_private(self) -> bool:
+        """Whether these ranks may send no exact statistic or hash of their rows, because the run has an epsilon."""
+        return self.collective.has_epsilon and not self.has_whole_table
 
     def send_ahead(self, topic: str, fact: Callable[[int], object]) -> None:
         """Queue the answers for a later ``ask``, to be sent with the next exchange. All processes must call it."""

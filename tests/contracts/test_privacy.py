@@ -12,7 +12,7 @@ from dmtl.algorithms import PrivateCoordinateDescent
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.node import Node
 from dmtl.data import Dataset
-from dmtl.data.collective import ROWS, Collective
+from dmtl.data.collective import Collective
 from dmtl.experiment._privacy_budget import list_leaks
 from dmtl.experiment.registry import BUILTIN, find_component
 from dmtl.experiment.specs import make_screen
@@ -164,7 +164,7 @@ def test_built_tasks_with_an_estimated_setting_are_refused(loss):
 @pytest.mark.parametrize(
     ("settings", "reading", "gap"),
     [
-        ({"standardise": "auto"}, "", "scale the rows"),
+        ({"standardise": "common"}, "", "scale the rows"),
         ({"targets": "own"}, "", "scale the rows"),
         ({"standardise": "common", "features": "auto"}, "", "quantiles"),
         ({}, ",missing=mean", "missing values"),
@@ -188,15 +188,48 @@ class Mirror(Collective):
         return [fact] * self.size
 
 
+@pytest.mark.parametrize("reading", ["", ",missing=shrunk,min_count=1"])
 @pytest.mark.parametrize(
     "settings", [{}, {"screen": "auto"}, {"screen": "median", "byzantine": {3: "sign-flip"}}], ids=str
 )
-def test_before_the_rounds_only_the_hash_depends_on_the_values_of_a_row(settings, tmp_path):
+def test_before_the_rounds_nothing_depends_on_the_values_of_a_row(settings, reading, tmp_path):
     answers = []
-    for size in (2, 2**10):
+    for size in (2, 2**5):
         draw_table(size, "features", 1).drop(columns="task").to_csv(tmp_path / "0.csv", index=False)
-        data = {"data": f"file:{tmp_path}/{{rank}}.csv", "task": "least-squares", "rounds": 0}
+        data = {"data": f"file:{tmp_path}/{{rank}}.csv{reading}", "task": "least-squares", "rounds": 0}
+        data["standardise"] = "auto"
         plan = dmtl.plan(dmtl.load(SETTINGS | data | settings), seat=Mirror(0, 4))
         plan.agree()
         answers.append(plan.own._cached_answers)
-    assert [topic for topic in answers[0] if answers[0][topic] != answers[1][topic]] == [ROWS]
+    assert answers[0] == answers[1]
+
+
+@pytest.mark.parametrize(
+    ("settings", "reading", "cause"),
+    [
+        ({"standardise": "common"}, "", "common scale"),
+        ({"standardise": "pooled"}, "", "common scale"),
+        ({"targets": "common"}, "", "common scale"),
+        ({"features": "auto", "standardise": "auto"}, "", "quantiles"),
+        ({}, ",missing=mean", "gaps are filled"),
+        ({}, ",formula=y ~ scale(b)", "exact moments"),
+    ],
+    ids=str,
+)
+def test_real_sites_refuse_what_would_send_exact_statistics(settings, reading, cause, tmp_path):
+    table = draw_table(np.nan if "missing" in reading else 2, "features", 1)
+    table.drop(columns="task").to_csv(tmp_path / "0.csv", index=False)
+    settings = SETTINGS | {"data": f"file:{tmp_path}/{{rank}}.csv{reading}", "task": "least-squares"} | settings
+    with pytest.raises(dmtl.ConfigError, match=cause):
+        dmtl.plan(dmtl.load(settings), seat=Mirror(0, 4))
+    assert "hashes" in " ".join(dmtl.plan(dmtl.load(settings | {"force": True}), seat=Mirror(0, 4)).warnings)
+
+
+def test_by_default_rows_keep_their_units_and_large_ones_are_refused(tmp_path):
+    settings = SETTINGS | {"data": f"file:{tmp_path}/t.csv", "task": "least-squares", "standardise": "auto"}
+    draw_table(2, "features").to_csv(tmp_path / "t.csv", index=False)
+    config = dmtl.plan(dmtl.load(settings)).config
+    assert (config.standardise, config.targets) == ("none", "none")
+    draw_table(2**10, "features").to_csv(tmp_path / "t.csv", index=False)
+    with pytest.raises(CompatibilityError, match="by public numbers"):
+        dmtl.plan(dmtl.load(settings))

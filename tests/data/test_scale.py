@@ -87,7 +87,9 @@ def test_a_skewed_column_whose_sizes_leave_no_gap_is_not_taken_for_another_scale
     pytest.importorskip("pandas")
     rows = [f"t{task},{2**task * (1 + row)},{row}.5" for task in range(20) for row in range(6)]
     (tmp_path / "t.csv").write_text("\n".join(["task,crime,y", *rows]))
-    (warning,) = plan(parse_config({"data": str(tmp_path / "t.csv"), "test": 0})).data_warnings()
+    (warning,) = plan(
+        parse_config({"data": str(tmp_path / "t.csv"), "test": 0, "algorithm": "diffusion"})
+    ).data_warnings()
     assert "--standardise pooled" in warning
 
 
@@ -187,3 +189,16 @@ def test_a_minority_with_wide_columns_leaves_the_scale_but_warns_a_neural_networ
     assert planned.scaling(0)[0].deviation.max() < 1.3
     assert len(planned.data_warnings()) == warns
     assert all("'3', '4'" in text and "--standardise own" in text for text in planned.data_warnings())
+
+
+@pytest.mark.parametrize("elsewhere", [(0.0, 0.0), (np.nan, np.nan)], ids=["zero", "missing"])
+def test_two_ranks_in_huge_units_do_not_set_the_scale_of_a_column_that_one_honest_rank_has(elsewhere):
+    def find_scale(*moments):
+        ranks = [*moments, *[elsewhere] * (12 - len(moments))]
+        scale = compute_common_scale([Statistics(np.array([0.0, m]), np.array([1.0, v])) for m, v in ranks])
+        return scale.mean[1], scale.deviation[1]
+
+    mean, deviation = find_scale((1.0, 4.0), (1e6, 4e12), (1e6, 4e12))
+    assert 0 <= mean <= 1
+    assert 2 <= deviation <= 5**0.5
+    assert 2e6 <= find_scale((1e6, 3e12), (1e6, 4e12), (1e6, 5e12))[1] <= 2.3e6  # All who have it agree.

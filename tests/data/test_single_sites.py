@@ -5,6 +5,7 @@ import pandas as pd
 import pytest
 
 import dmtl
+from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -82,3 +83,43 @@ def test_a_flood_of_levels_from_one_site_does_not_change_the_method():
     summary = summarise(pd.concat([table, flood]))
     assert (summary.method, [effect.name for effect in summary.effects]) == ("mixed-model", ["intercept", "arm=c"])
     assert any("'s9' alone has 450 of the levels" in note for note in summary.notes)
+
+
+@pytest.mark.parametrize(
+    ("values", "stray", "loss"), [(("no", "yes"), "died", "softmax"), ((0, 1), 2, "least-squares")], ids=str
+)
+def test_an_outcome_of_one_site_is_refused_from_three_rows_on(values, stray, loss):
+    table = trial(values=values)
+    table.loc[70:71, "y"] = stray
+    assert summarise(table).loss == "logistic"
+    table.loc[72, "y"] = stray
+    with pytest.raises(dmtl.ConfigError, match=f"'s2' alone .* in 3 rows.* empty these cells.*{loss}"):
+        summarise(table)
+    assert sum(task.rows for task in summarise(table, loss=loss).tasks) == len(table)
+
+
+def test_codes_for_missing_values_are_refused_unless_gaps_are_stated(tmp_path):
+    rng = np.random.default_rng(0)
+    table = trial().assign(dose=rng.normal(size=180)).drop(columns="arm")
+    table["y"] = 2 * table.dose + rng.normal(size=180)
+    table.loc[::15, "dose"] = -999
+    with pytest.raises(dmtl.ConfigError, match=r"'dose' has cells of -999.*gaps=\"-999\".*gaps=\"\""):
+        summarise(table)
+    assert summarise(table, gaps="-999").effects[1].estimate == pytest.approx(2, abs=0.25)
+    for gaps in ("", []):
+        assert summarise(table, gaps=gaps).effects[1].estimate == pytest.approx(0, abs=0.1)
+    table.to_csv(tmp_path / "t.csv", index=False)
+    words = ("fit", str(tmp_path / "t.csv"), "--target", "y", "--task", "site", "--folds", "0", "--out")
+    assert command(*words, str(tmp_path / "a")).code == 2
+    assert command(*words, str(tmp_path / "b"), "--gaps", "").code == 0
+    assert command(*words, str(tmp_path / "c"), "--gaps", "-999").code == 0
+    assert dmtl.fit(str(tmp_path / "t.csv") + ',gaps=""', "y", "site", folds=0)
+
+
+def test_one_site_has_no_variance_between_sites():
+    summary = summarise(trial(sites=1, values=np.linspace(0, 1, 20)))
+    assert (summary.between.sd, summary.between.level_sd, summary.between.icc) == ({}, None, None)
+    assert "residual SD" in str(summary)
+    assert "intraclass" not in str(summary)
+    assert "SD between" not in str(summary)
+    assert "intraclass" in str(summarise(trial(sites=2, values=np.linspace(0, 1, 20))))

@@ -76,7 +76,9 @@ def test_the_methods_for_a_directed_graph_are_said_to_lack_privacy():
 
 def fit_privately():
     with warnings.catch_warnings(action="ignore"):
-        model = dmtl.fit(draw_sites(2), target="dose", task="site", algorithm=f"{METHOD},step_size=0.1", rounds=3)
+        model = dmtl.fit(
+            draw_sites(2), target="dose", task="site", algorithm=f"{METHOD},step_size=0.1", rounds=3, standardise="none"
+        )
     notes = " ".join(model.summary().notes)
     assert "row is 0.3," in notes
     assert "each fold would cost" in notes
@@ -87,29 +89,36 @@ def test_real_ranks_spend_no_epsilon_on_folds(shared_job):
     shared_job(2, fit_privately)
 
 
-@pytest.mark.parametrize("source", ["arrays", "images"])
-def test_a_site_is_warned_before_it_sends_a_rare_label(source, tmp_path):
+def test_a_site_is_warned_before_it_sends_a_rare_label_of_images(tmp_path):
+    def load(labels, own_ranks):
+        np.savez(tmp_path / "0.npz", x=np.zeros((9, 5, 5), np.uint8), y=labels)
+        with warnings.catch_warnings(action="error"):
+            SiteImages(f"{tmp_path}/{{rank}}.npz").load_ranks(own_ranks, list)
+
+    load(np.arange(9) // 3, OwnRanks(Mirror(0, 1)))
+    own_ranks = OwnRanks(Mirror(0, 1))
+    with pytest.raises(UserWarning, match="fewer than 3"):
+        load(np.arange(9) // 7, own_ranks)
+    assert not own_ranks.has_answers("images")
+
+
+def test_a_classifier_sends_no_rare_label():
     pytest.importorskip("sklearn")
     from dmtl.api._arrays import Arrays
     from dmtl.api._estimator_input import read_features
 
     def load(labels, own_ranks):
-        if source == "arrays":
-            data = Arrays(
-                read_features(np.eye(9), dmtl.MultiTaskClassifier()), labels, np.full(9, "site"), classify=True
-            )
-        else:
-            np.savez(tmp_path / "0.npz", x=np.zeros((9, 5, 5), np.uint8), y=labels)
-            data = SiteImages(f"{tmp_path}/{{rank}}.npz")
-        with warnings.catch_warnings(action="error"):
-            data.load_ranks(own_ranks, list)
+        data = Arrays(read_features(np.eye(9), dmtl.MultiTaskClassifier()), labels, np.full(9, "site"), classify=True)
+        data.load_ranks(own_ranks, list)
+        return data.classes.tolist()
 
-    size = 2 if source == "arrays" else 1
-    load(np.arange(9) // 3, OwnRanks(Mirror(0, size)))
-    own_ranks = OwnRanks(Mirror(0, size))
-    with pytest.raises(UserWarning, match="fewer than 3"):
-        load(np.arange(9) // 7, own_ranks)
-    assert not any(map(own_ranks.has_answers, ("targets", "images")))
+    assert load(np.repeat([*"abc"], 3), OwnRanks(Mirror(0, 2))) == [*"abc"]
+    assert load(np.arange(9) // 8, OwnRanks(Mirror(0, 2))) == [0, 1]
+    own_ranks = OwnRanks(Mirror(0, 2))
+    with pytest.raises(dmtl.ConfigError, match="no site has in 3 rows"):
+        load(np.repeat(["cold", "flu", "plague"], [4, 3, 2]), own_ranks)
+    assert b"flu" in own_ranks.answers()
+    assert b"plague" not in own_ranks.answers()
 
 
 @dataclass(frozen=True)

@@ -340,7 +340,7 @@ def _check_separate_files(
 
 
 def _is_same_file_everywhere(files: dict[int, Path], own_ranks: OwnRanks) -> bool:
-    """Return whether the files of all ranks have the same size and content."""
+    """Return whether the files of all ranks have the same size and content, or with an epsilon the same size."""
 
     @cache
     def hash_path(path: Path) -> str:
@@ -351,4 +351,6 @@ def _is_same_file_everywhere(files: dict[int, Path], own_ranks: OwnRanks) -> boo
 
     # A small file could be guessed from its hash, so hashes are exchanged only if all sizes are equal.
     sizes = own_ranks.ask("size of file", lambda rank: files[rank].stat().st_size, int)
-    return len({*sizes}) == 1 and _is_equal_on_all_ranks(own_ranks, "content", lambda rank: hash_path(files[rank]))
+    if len({*sizes}) > 1:
+        return False
+    return own_ranks.is_private or _is_equal_on_all_ranks(own_ranks, "content", lambda rank: hash_path(files[rank]))
