@@ -648,7 +648,8 @@ def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
     config = plan.config
     if plan.method.planned_rounds:
         return describe_unfinished(plan.method, config)
-    if config.stop or config.stream or config.tune or plan.last_third or outcome.reason != "rounds":
+    has_other_losses = config.stream or config.tune or config.personalise
+    if config.stop or has_other_losses or plan.last_third or outcome.reason != "rounds":
         return ""  # The run has judged its convergence itself, or its losses are not comparable.
     two_thirds_index = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
     if not is_late_enough(outcome.history["round"][two_thirds_index], config.rounds):

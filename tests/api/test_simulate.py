@@ -49,7 +49,7 @@ def test_objects_and_strings_give_the_bits_of_nodes_made_by_hand():
 def test_the_result_is_that_of_the_same_run_from_a_configuration():
     raw = {"data": "synthetic:rows=20,features=5", "ranks": 6, "topology": "complete", "rounds": 20, "seed": 3}
     raw |= {"screen": "nnm:f=1+median", "byzantine": [{"ranks": [2], "attack": "alie"}], "compressor": "bfloat16"}
-    planned = plan(parse_config({**raw, "link": "age=2,drop=0.1"}))
+    planned = plan(parse_config({**raw, "algorithm": "diffusion", "link": "age=2,drop=0.1"}))
     nodes = [planned.node(rank) for rank in range(6)]
     run = dmtl.simulate(
         *(planned.topology.graph, [node.task for node in nodes], "diffusion"),

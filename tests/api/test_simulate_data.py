@@ -60,7 +60,7 @@ def test_a_data_set_gives_the_models_and_the_last_lines_of_the_command(states, t
 def test_a_frame_is_read_like_its_file(algorithm, shops, tmp_path, capsys):
     shops.to_csv(tmp_path / "shops.csv", index=False)
     options = {"algorithm": algorithm, "target": "sales", "task": "shop", "drop": "note"}
-    printed = run_command(capsys, data=tmp_path / "shops.csv", out=tmp_path / "run", **options)
+    printed = run_command(capsys, data=tmp_path / "shops.csv", out=tmp_path / "run", topology="ring", **options)
     result = dmtl.simulate("ring", shops, **options)
     assert_equal_models(result, tmp_path / "run")
     assert printed.endswith(" ".join(repr(result).split()))
@@ -86,7 +86,7 @@ def test_only_a_named_folder_stays(shops, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     options = {"tasks": ["a", "c", "d"], "algorithm": "pdmm", "target": "sales", "task": "shop"}
-    result = dmtl.simulate("ring", shops, rounds=5, **options)
+    result = dmtl.simulate("ring", data=shops, rounds=5, **options)
     assert [*result.summary().index] == ["a", "c", "d"]
     assert not [*tmp_path.iterdir()]
     dmtl.simulate("ring", data=shops, rounds=5, out="kept", **options)
@@ -129,7 +129,7 @@ def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
     assert repr(replace(result)) == "<Result with the models of 5 ranks>"
 
 
-@pytest.mark.parametrize("rows", ["synthetic", [(np.eye(3), [0.5, 1.5, shift]) for shift in (0.1, 0.2, 0.3)]])
+@pytest.mark.parametrize("rows", ["synthetic", [(np.eye(3) + shift, [0.5, 1.5, shift]) for shift in (0.1, 0.2, 0.3)]])
 def test_the_default_method_is_that_of_the_command_and_is_announced(rows, caplog):
     named = dmtl.simulate("ring", rows, "empirical-bayes")
     assert "the chosen method" not in caplog.text

@@ -48,7 +48,7 @@ def test_what_dmtl_lacks_is_refused():
     [
         ({"algorithm": "dsgd", "assignments": ("algorithm.momentum='0.5'",)}, {"algorithm": "diffusion:momentum=0.5"}),
         ({"algorithm": "BRIDGE:b=2,momentum=0"}, {"algorithm": "diffusion:momentum=0", "screen": "trimmed-mean:b=2"}),
-        ({"algorithm": "bridge-k", "screen": "Krum:2"}, {"screen": "krum:2"}),
+        ({"algorithm": "bridge-k", "screen": "Krum:2"}, {"algorithm": "diffusion", "screen": "krum:2"}),
         ({"screen": "NNM:f=1+MultiKrum"}, {"screen": "nnm:f=1+multi-krum"}),
         ({"screen": "ARC"}, {"screen": "arc+average"}),
         ({"screen": "self_centered_clipping"}, {"screen": "self-centred-clipping"}),

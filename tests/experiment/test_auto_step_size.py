@@ -1,4 +1,4 @@
-"""'auto' accepts or chooses the step size of neural networks, and advises a graph on which they gain."""
+"""'auto' accepts or chooses the step size of neural networks."""
 
 import numpy as np
 import pytest
@@ -58,12 +58,6 @@ def test_a_step_size_that_cannot_be_used_is_refused():
         make_plan("auto:step_size=0.1", task="least-squares")
     with pytest.raises(ConfigError, match="'auto' step_size is -1"):
         make_plan("auto:step_size=-1")
-
-
-@pytest.mark.parametrize(("ranks", "graph"), [(5, "complete"), (9, "random-regular:d=6")])
-def test_a_ring_is_advised_a_graph_that_needs_no_further_advice(ranks, graph):
-    assert graph in make_plan("auto:step_size=0.01", ranks=ranks).inferences[-1]
-    assert not make_plan("auto:step_size=0.01", ranks=ranks, topology=graph).inferences
 
 
 def test_the_vote_gives_equal_bits_in_one_process_under_mpi_and_after_resuming(tmp_path, shared_job):

@@ -27,7 +27,7 @@ SMALL = {"data": "synthetic:rows=12,features=3", "ranks": 6}
 
 
 def job(**more):
-    return plan(parse_config({**SMALL, **more}))
+    return plan(parse_config({**SMALL, "algorithm": "diffusion", "topology": "ring", **more}))
 
 
 def test_flags_override_the_file_and_assignments_override_both(tmp_path):

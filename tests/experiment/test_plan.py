@@ -155,7 +155,7 @@ def test_processes_that_have_their_own_rows_warn_of_a_class_that_nobody_learns(t
     for name in NAMES[:2]:
         rows = [f"{number},{'ab'[number % 2]},{int(number > 7)}" for number in range(12)]
         (tmp_path / f"{name}.csv").write_text("\n".join(["u,y,test", *rows, *["3,c,1"] * (name == "hill")]))
-    config = parse_config({"data": tmp_path, "rounds": 2, "topology": "complete"})
+    config = parse_config({"data": tmp_path, "rounds": 2, "topology": "complete", "algorithm": "diffusion"})
     expected = ("class 'c' is in the test rows of 1 rank and in nobody's training rows.",)
     assert [planned.warnings for planned in (plan(config), *(planned for planned, _, _ in together(config, 2)))] == [
         expected

@@ -144,7 +144,7 @@ def test_what_is_no_spelling_gets_a_sentence(given, message):
 
 def test_ranks_that_each_build_the_graph_join_one_network():
     ring = dmtl.spawn(lambda: averaged(topology=nx.cycle_graph(5)), 5)
-    np.testing.assert_array_equal(ring, dmtl.spawn(averaged, 5))
+    np.testing.assert_array_equal(ring, dmtl.spawn(averaged, 5, topology="ring"))
     graphs = [nx.path_graph(3), nx.cycle_graph(3), nx.cycle_graph(3)]
     with pytest.raises(ConfigError, match="different settings"):
         dmtl.spawn(lambda: averaged(topology=graphs.pop()), 3)
