@@ -34,7 +34,7 @@ def map_features(data: Dataset, transform: Callable[[Mat], Mat]) -> Dataset:
     features and are dropped.
     """
     x, held_x, test_x = (transform(part) for part in (data.x, data.held_x, data.test_x))
-    return replace(data, x=x, held_x=held_x, test_x=test_x, truth=None)
+    return replace(data, x=x, held_x=held_x, test_x=test_x, truth=None, deviations=None)
 
 
 @dataclass(frozen=True, slots=True)

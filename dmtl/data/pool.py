@@ -193,6 +193,8 @@ class Dataset:
     """The group (m,) of each training row, if the rows of a group share a random intercept."""
     split_groups: NDArray[np.int64] | None = None
     """The group (m,) of each training row, which is held out whole or not at all. None makes each row a group."""
+    deviations: Vec | None = None
+    """The numbers (p,) by which standardising has divided the features of a classification task, or None."""
 
 
 class Data(Component, ABC):

@@ -131,6 +131,8 @@ class Parts(NamedTuple):
     """The divisor of the targets. Errors and predictions are converted back to the user's units, but losses are not."""
     repeats: float = 1.0
     """The number of training rows per distinct observation of the target; see ``count_repeats``."""
+    deviations: Vec | None = None
+    """(p,) The divisors of the features; see ``Dataset``."""
 
 
 class Rescalable(TaskSettings):
@@ -537,7 +539,8 @@ def prepare_parts(
         make_part(data.held_x, data.held_y),
         make_part(data.test_x, data.test_y),
     )
-    parts = Parts(train, held_out, test, data.half, data.level, data.unit, count_repeats(data.y, data.split_groups))
+    repeats = count_repeats(data.y, data.split_groups)
+    parts = Parts(train, held_out, test, data.half, data.level, data.unit, repeats, data.deviations)
     if 0 in parts.train.x.shape:
         raise ConfigError(f"task '{task}' needs a training row and a parameter; x has the shape {data.x.shape}.")
     if not all(np.isfinite(get_stored_entries(array)).all() for rows in parts[:3] for array in rows):

@@ -53,6 +53,7 @@ class Local(Algorithm[State | AdamState]):
     With best=true a linear task takes no steps. It averages ridges and sparse models by the evidence of its rows,
     much as 'auto' does without messages. That is the baseline "alone" of reported gains.
     If some features separate the classes, cross-validation adds a classifier that penalises these features less.
+    From 50 columns on, it also tries a ridge classifier in the units of the data.
     On a stream, best=true averages Kalman filters that see each row once, as 'hedged-stream' does without messages.
     The other settings are the local training of 'fedavg-gossip', so that a baseline can be trained as its method is.
     Without any setting, a neural network takes ten steps of Adam in each of 100 rounds, as in 'median-pull'.
