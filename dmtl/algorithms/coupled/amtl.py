@@ -61,7 +61,7 @@ class AMTL(Algorithm[State]):
     """
 
     strength: float = 1.0
-    """weight of the regulariser that couples neighbours, at least 0"""
+    """weight of the regulariser that couples neighbours, at least 0; unless stated, estimated"""
     relaxation: float = 0.9
     """eta, the share of a step that is taken, above 0 and at most 1"""
     dynamic: bool = False

@@ -64,7 +64,7 @@ class Collaborative(Algorithm[State]):
     """
 
     strength: float = 1.0
-    """weight of the differences between neighbours, at least 0"""
+    """weight of the differences between neighbours, at least 0; unless stated, estimated"""
     full_rows: int = 0
     """number of rows for full confidence in local data; 0: full confidence on all ranks"""
     rho: float = 1.0

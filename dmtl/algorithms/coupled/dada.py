@@ -63,7 +63,7 @@ class Dada(Algorithm[State]):
     """
 
     strength: float = 1.0
-    """weight of the differences between neighbours, at least 0"""
+    """weight of the differences between neighbours, at least 0; unless stated, estimated"""
     barrier: float = 1.0
     """weight of the terms that keep every rank connected, above 0"""
     spread: float = 1.0

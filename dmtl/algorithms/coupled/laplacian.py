@@ -97,7 +97,8 @@ class Laplacian(Accelerated[State], Accelerable):
     keeps the latter if the first proposals predict its rows far worse than its other rows do. That is no
     guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
     The setting serves least squares, logistic and softmax. Other losses, --stream and --private get strength=1 and a
-    warning. It is ours, and in neither paper.
+    warning. It is ours, and in neither paper. An unstated strength is auto, unless a solver, a step size, a ridge,
+    mini-batches or --tune ask for a fixed objective.
 
     Differences from the papers: the regulariser's gradient is taken at the same point as that of the loss. The
     diffusion form takes it after the gradient step, and its limit is off by O(mu).
@@ -109,7 +110,7 @@ class Laplacian(Accelerated[State], Accelerable):
     """
 
     strength: float | Literal["auto"] = 1.0
-    """weight of the regulariser that couples neighbours, a number of at least 0; auto: learnt from the rows"""
+    """weight of the regulariser, at least 0; auto: learnt from the rows; unless stated, auto or else estimated"""
     step_size: Schedule | None = None
     """mu; default: 1 / (L + 2 strength c), L the Lipschitz constant of the task's gradient"""
     solver: _Solver = "auto"  # type: ignore[assignment]

@@ -60,7 +60,7 @@ class LaplacianDiffusion(Algorithm[State]):
     """
 
     strength: float = 1.0
-    """weight of the regulariser that couples neighbours, at least 0"""
+    """weight of the regulariser that couples neighbours, at least 0; unless stated, estimated"""
     polynomial: str = "1"
     """coefficients of L, L^2 .., at least 0, with spaces between them: '1' is L, '0 1' is L^2"""
     step_size: Schedule | None = None

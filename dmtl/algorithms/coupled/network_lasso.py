@@ -70,7 +70,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     """
 
     strength: float = 0.1
-    """weight of the norms, a number of at least 0: the largest force of a neighbour"""
+    """weight of the norms, a number of at least 0: the largest force of a neighbour; unless stated, estimated"""
     sigma: float = 0.3
     """dual step, above 0, the same on all ranks; any value converges; unless stated, lowered as rho of 'pdmm' is"""
     step_size: Schedule | None = None
@@ -84,7 +84,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     _convergence: ClassVar[Convergence] = Convergence(cross_validates=True)
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
-        return reduce_with_default(self, "sigma", protocol)
+        return reduce_with_default(self, "sigma,strength", protocol)
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'network-lasso' step_size")

@@ -50,7 +50,7 @@ class Ditto(Algorithm[State]):
     """
 
     strength: float = 0.3
-    """weight of the distance from the shared model, lambda of the paper, at least 0"""
+    """weight of the distance from the shared model, lambda of the paper, at least 0; unless stated, estimated"""
     epochs: int = 1
     """passes over the local rows in a round for each of the two models, at least 1"""
     steps: int | None = None

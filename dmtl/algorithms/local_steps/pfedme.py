@@ -48,7 +48,7 @@ class PFedMe(Algorithm[State]):
     """
 
     strength: float = 1.0
-    """weight of the distance from the centre, lambda of the paper, at least 0"""
+    """weight of the distance from the centre, lambda of the paper, at least 0; unless stated, estimated"""
     share: Schedule = 0.1
     """eta strength, the step of the centre towards the local model, above 0 and at most 1"""
     steps: int = 5

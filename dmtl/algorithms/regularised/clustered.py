@@ -93,11 +93,11 @@ class Hierarchical(Screenable):
     groups: str = ""
     """groups of ranks, levels separated by /, from coarse to fine: 0-3|4-7/0-1|2-3; empty: one group of all"""
     own: float = 1.0
-    """ridge on the part of a single task, above 0"""
+    """ridge on the part of a single task, above 0; unless stated, estimated"""
     group: float = 0.1
-    """ridge on the common part of a group, above 0"""
+    """ridge on the common part of a group, above 0; unless stated, estimated"""
     common: float = 0.01
-    """ridge on the common part of all tasks, above 0"""
+    """ridge on the common part of all tasks, above 0; unless stated, estimated"""
     screened: bool = False
     """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 

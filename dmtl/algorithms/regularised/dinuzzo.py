@@ -69,7 +69,7 @@ class Dinuzzo(GraphMethod):
     """
 
     strength: float = 0.1
-    """weight of the ridge, above 0"""
+    """weight of the ridge, above 0; unless stated, estimated"""
     share: float = 0.5
     """a in [0, 1], the share of the kernel that is common to all tasks"""
     steps: int = 10

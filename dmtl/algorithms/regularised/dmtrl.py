@@ -95,9 +95,9 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
     """
 
     strength: float = 1.0
-    """weight of the relations, at least 0"""
+    """weight of the relations, at least 0; unless stated, estimated"""
     delta: float = 0.1
-    """weight of the models' norms within the relations, at least 0"""
+    """weight of the models' norms within the relations, at least 0; estimated with an unstated strength"""
     sigma: float = 0.5
     """dual step of the primal-dual solver, above 0; any value converges"""
     relations: Literal["graph", "learned"] = "graph"

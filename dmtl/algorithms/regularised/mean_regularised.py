@@ -39,7 +39,7 @@ class MeanRegularised(Screenable, Accelerable):
     """
 
     strength: float = 1.0
-    """weight of the distances from the mean, a number of at least 0: no value makes them 0"""
+    """weight of the distances from the mean, a number of at least 0: no value makes them 0; unless stated, estimated"""
     engine: str = "nids"
     """solver of the lifted form: nids, pg-extra, extra or dadmm"""
     solver: Solver = "auto"

@@ -105,9 +105,9 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
     """
 
     strength: float = 1.0
-    """weight of the relations, at least 0"""
+    """weight of the relations, at least 0; unless stated, estimated"""
     delta: float = 0.1
-    """additional ridge, relative to ``strength``, at least 0"""
+    """additional ridge, relative to ``strength``, at least 0; estimated with an unstated strength"""
     passes: float = 1.0
     """sweeps over the rows in a round, above 0; below 1: a share of the rows"""
     least: float | None = None

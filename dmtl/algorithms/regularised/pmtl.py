@@ -79,9 +79,9 @@ class PMTL(GraphMethod):
     """
 
     strength: float = 1.0
-    """weight of the relations, at least 0"""
+    """weight of the relations, at least 0; unless stated, estimated"""
     delta: float = 0.1
-    """additional ridge, relative to ``strength``, at least 0"""
+    """additional ridge, relative to ``strength``, at least 0; estimated with an unstated strength"""
 
     needs: ClassVar[Needs] = _NEEDS
 

@@ -72,7 +72,7 @@ class Relationship(Screenable, Formed):
     """
 
     strength: float = 0.1
-    """weight of the relations, a number of at least 0: no value makes W 0"""
+    """weight of the relations, a number of at least 0: no value makes W 0; unless stated, estimated"""
     ridge: float = 0.0
     """weight of the ridge, at least 0"""
     form: Form = "replicated"
