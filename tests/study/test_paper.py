@@ -154,6 +154,13 @@ def test_curves_run_along_seconds(studies):
     assert 0 < seconds.iloc[-1] <= first.runs.query("algorithm == 'diffusion'")["seconds"].mean()
 
 
+def test_a_single_run_is_drawn_along_seconds_beside_learning_alone(tmp_path):
+    dmtl("run", "--ranks=4", "--algorithm=diffusion", "--rounds=5", f"--out={tmp_path}/run")
+    assert not dmtl("report", f"{tmp_path}/run", "--along=seconds").code
+    ends = pd.read_csv(tmp_path / "run/convergence.csv").groupby("line")["seconds"].max()
+    assert ends["run"] > ends["learning alone"] == 0
+
+
 @pytest.mark.parametrize(("ends", "is_cut"), [((0.5, 0.52), True), ((0.5, 0.9), False), ((0.5, 0.5), False)])
 def test_the_ends_of_curves_can_be_told_apart(ends, is_cut):
     axes = make_empty_figure(3, 3).add_subplot()

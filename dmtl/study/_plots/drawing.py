@@ -260,12 +260,12 @@ def _draw_convergence(
                     COLOURS[labels.index(line) % len(COLOURS)],
                 )
     add_legend(figure)
+    records = [record | {x_quantity: record.get(x_quantity, 0.0)} for record in records]  # A level line has no seconds.
     notes = _describe_curves(records, x_quantity) + ["Errors that explode leave the axes."] * has_clipped_curves
     if has_cut_starts:
         notes.append("The axis leaves out the start of the curves, so that their ends can be told apart.")
     if x_quantity == "seconds":
         notes.append("Seconds are wall time with the evaluations; a simulation computes all ranks in one process.")
-        records = [{**record, "seconds": record.get("seconds", 0.0)} for record in records]
     if is_sampled:
         notes.append(sampling_note)
         records = [record | {SAMPLED_ROWS: record.get(SAMPLED_ROWS, 0.0)} for record in records]
