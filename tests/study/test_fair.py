@@ -166,7 +166,7 @@ def test_every_format_marks_the_cells_beyond_a_guarantee_and_no_others(capsys, f
     report("--rows byzantine --columns algorithm --figure points.png")
     for figure in (figures[0], figures[-1]):
         marks = [part for part in figure.axes[0].collections if type(part).__name__ == "PathCollection"]
-        rings, key = [part for part in marks if not len(part.get_facecolors())]
+        rings, key = [part for part in marks if (part.get_facecolors() == 1).all()]
         assert (len(rings.get_offsets()), key.get_label()) == (1, "no guarantee")
 
 

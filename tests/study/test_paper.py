@@ -161,15 +161,17 @@ def test_a_single_run_is_drawn_along_seconds_beside_learning_alone(tmp_path):
     assert ends["run"] > ends["learning alone"] == 0
 
 
-@pytest.mark.parametrize(("ends", "is_cut"), [((0.5, 0.52), True), ((0.5, 0.9), False), ((0.5, 0.5), False)])
+@pytest.mark.parametrize(
+    ("ends", "is_cut"), [((0.5, 0.52), True), ((0.5, 0.9), False), ((0.5, 0.5), False), ((0.5,), False)]
+)
 def test_the_ends_of_curves_can_be_told_apart(ends, is_cut):
     axes = make_empty_figure(3, 3).add_subplot()
     for end in ends:
-        axes.plot([0, 1], [1.2, end])
+        axes.plot([0, 1], [1.2, end], label="method")
     assert drawing._spread_ends(axes, is_rising=False) == is_cut
     low, high = axes.get_ylim()
-    assert low < ends[0] <= ends[1] < high
-    assert ends[0] == ends[1] or ends[1] - ends[0] > 0.15 * (high - low)
+    assert low < ends[0] <= ends[-1] < high
+    assert ends[0] == ends[-1] or ends[1] - ends[0] > 0.15 * (high - low)
 
 
 def test_one_count_of_attackers_gives_no_axis_and_no_axis_has_a_rate_above_1():

@@ -360,6 +360,8 @@ def _spread_ends(axes: Axes, is_rising: bool) -> bool:
     ends = [curve[-1] for curve in curves]
     worst_limit = max(sign * scale.transform(np.array(axes.get_ylim())))
     spread = max(ends, default=0) - min(ends, default=0)
+    if sum(not str(line.get_label()).startswith(("_", ALONE_LINE["label"])) for line in lines) < 2:
+        return False
     if not 0.002 * (worst_limit - min(ends, default=0)) < spread < 0.25 * (worst_limit - min(ends, default=0)):
         return False
     best = min(curve.min() for curve in curves)
