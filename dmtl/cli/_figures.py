@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from dmtl._inputs.text import join_first_items
 from dmtl.cli._console import print_notice
@@ -23,18 +23,16 @@ from dmtl.results.report._canvas import (
     render_figure,
     write_figure,
 )
-from dmtl.results.report.hindsight import MAX_BYTES
 from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
 from dmtl.results.report.reader import Run
-from dmtl.study._cells import SCALING_ADVICE
-from dmtl.study._figures import choose_width, compose_caption, make_figure
-from dmtl.study._plots._charts import CHART_TITLES, Sweep, make_chart
-from dmtl.study._plots._scaling import make_scaling_chart
-from dmtl.study._plots.drawing import CURVE_AXES, Plot, draw_plot, render_files
-from dmtl.study._plots.sources import Source
-from dmtl.study._results import Result
-from dmtl.study.statistics import Table
+
+if TYPE_CHECKING:
+    from dmtl.study._plots._charts import Sweep
+    from dmtl.study._plots.drawing import Plot
+    from dmtl.study._plots.sources import Source
+    from dmtl.study._results import Result
+    from dmtl.study.statistics import Table
 
 _TITLES = {
     "convergence": "Convergence",
@@ -83,6 +81,8 @@ class Request(NamedTuple):
 
     def _list_kinds(self) -> Sequence[str]:
         """Return the kinds of the requested figures. Without ``--plot`` that is curves, or a metric along a setting."""
+        from dmtl.study._plots.drawing import CURVE_AXES
+
         is_setting = self.along not in ("", *CURVE_AXES) or (self.sweep and self.along in self.sweep.grid.over)
         return self.plots or ["along" if is_setting else "convergence"]
 
@@ -92,6 +92,9 @@ class Request(NamedTuple):
         Raises ConfigError if the options contradict each other. If a figure cannot be drawn, the others are written
         before it is raised.
         """
+        from dmtl.study._plots._charts import CHART_TITLES
+        from dmtl.study._plots.drawing import CURVE_AXES
+
         kinds = self._list_kinds()
         if self.figure and len(kinds) > 1:
             raise ConfigError(f"--figure names one file, and --plot asks for {len(kinds)} figures. Use --out FOLDER.")
@@ -152,6 +155,8 @@ class Request(NamedTuple):
 
         No file is written, and no run is repeated without a request.
         """
+        from dmtl.study._plots._charts import CHART_TITLES
+
         pictures = []
         for kind in ("table",) * bool(table) + tuple(self._list_kinds()):
             try:
@@ -179,6 +184,11 @@ class Request(NamedTuple):
 
     def _draw_plot(self, kind: str, sources: Sequence[Source], suffixes: Sequence[str]) -> Plot:
         """Return a figure of any kind in the formats that the ``suffixes`` name."""
+        from dmtl.study._cells import SCALING_ADVICE
+        from dmtl.study._plots._charts import CHART_TITLES, make_chart
+        from dmtl.study._plots._scaling import make_scaling_chart
+        from dmtl.study._plots.drawing import Plot, draw_plot, render_files
+
         if kind == "scaling":
             if not self.runs:
                 raise ConfigError(f"--plot scaling compares runs, and this folder is a study. {SCALING_ADVICE}")
@@ -199,6 +209,8 @@ class Request(NamedTuple):
         If ``is_limited``, drawing may take only a limited amount of time and memory. Raises ConfigError if it would
         replace a file of the user's.
         """
+        from dmtl.results.report.hindsight import MAX_BYTES
+
         check_suffix(paths[0])
         csv_path = paths[0].with_suffix(".csv")
         check_outputs(path for path in (*paths, csv_path) if path != Path(self.figure))
@@ -211,6 +223,8 @@ class Request(NamedTuple):
 
 def _draw_table(table: Table, results: Sequence[Result]) -> tuple[bytes, str]:
     """Return the figure of a study's table as PNG with its caption. Raise ConfigError if it has too many panels."""
+    from dmtl.study._figures import choose_width, compose_caption, make_figure
+
     if len({*map(table.layout.get_group, table.rows)}) > _MAX_PAGE_PANELS:
         raise ConfigError("it would take long. Ask for it with --figure FILE.")
     figure = make_figure(table, choose_width(table), results)
