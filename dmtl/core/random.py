@@ -45,6 +45,7 @@ class Purpose(enum.IntEnum):
     SHIFT = 15
     COMPRESSION = 16
     RELAY = 17
+    RANK_ORDER = 18
 
 
 def make_rng(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:

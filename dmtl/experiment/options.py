@@ -153,7 +153,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             metavar="[SETTING,...]",
             is_flag=False,
             flag_value="auto",
-            help="Choose strength and l2 by validation error, or the named settings: l2, step_size=0.1:1.",
+            help="Choose strength and l2 by validation error, or the named settings: auto,step_size or l2=0.1:1.",
         ),
         click.option(
             "--tune-folds", type=int, metavar="K", help="Folds of --tune; 1 is one split. Default: 5 for penalties."

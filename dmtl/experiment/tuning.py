@@ -12,13 +12,17 @@ fold, and may use a faster solver of the same problem. Other methods take folds 
 they, and runs with ``--held-out`` or few ``--rounds``, judge a coarser grid on one split, by default a quarter of the
 training rows. With few rows, one split can choose much worse than the default.
 
-Runs with Byzantine ranks or a screen always have one split. Their trials take about 200 rounds for each value, and
+``--rounds`` is the length of each trial and of the final run, and a stated ``--stop`` ends each of them. ``KEY@N``
+tries N values around the setting's own, and takes the nearest within 1 % of the best. A default step size is 100%.
+
+Runs with Byzantine ranks or a screen always have one split. Their trials take 200 rounds by default, and
 ranks may choose differently. Methods with exact sums refuse ``--tune`` with Byzantine ranks. A screened penalty keeps
 its defence, and warns that it is not tuned.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -34,7 +38,15 @@ from dmtl.experiment.specs import convert_setting
 if TYPE_CHECKING:
     from dmtl.algorithms.wrappers.voted import Voted
 
-__all__ = ["AUTO", "DEFAULT_HELD_OUT", "Candidates", "add_warm_sweep", "has_tunable_setting", "parse_candidates"]
+__all__ = [
+    "AUTO",
+    "DEFAULT_HELD_OUT",
+    "Candidates",
+    "add_warm_sweep",
+    "has_tunable_setting",
+    "list_automatic_settings",
+    "parse_candidates",
+]
 
 AUTO = "auto"
 DEFAULT_HELD_OUT = 0.25
@@ -77,6 +89,11 @@ _FINE_RIDGES = _FineGrid(10**0.5, 10, 2, 0, -6)
 _RELATIONS = "relations"
 _RIDGE = "l2"
 _STRENGTH = "strength"
+_STEP_SIZE = "step_size"
+_DECADES = {_STRENGTH: (2, 2), _RIDGE: (3, 1)}
+"""The powers of ten above and below a setting's value that ``KEY@N`` spans. Other settings have one of each."""
+_DEFAULT_COUNT = 5
+"""The number of values of a setting that has no grid of its own."""
 
 
 class Candidates(NamedTuple):
@@ -92,31 +109,51 @@ class Candidates(NamedTuple):
             method, task = path[index](method, task)
         return method, task
 
+    @property
+    def has_step_sizes(self) -> bool:
+        """Whether step sizes are among the values."""
+        return any(path.labels[0].startswith(f"{_STEP_SIZE}=") for path in self.paths)
+
+    def find_step_factor(self, indices: Sequence[int]) -> float:
+        """Return the factor on the default step size at these indices. Only the ranks together know that default."""
+        for path, index in zip(self.paths, indices, strict=True):
+            if match := re.fullmatch(f"{_STEP_SIZE}=(.*)%", path.labels[index]):
+                return float(match[1]) / 100
+        return 1.0
+
 
 def parse_candidates(
     text: str, method: Method, task: TaskSettings, has_open_ends: bool = False, is_fine: bool = False
 ) -> Candidates:
-    """Parse the value of ``--tune``: ``auto``, ``l2`` or ``KEY=V1:V2``, or several of these joined by commas.
+    """Parse ``--tune``: ``auto``, ``KEY``, ``KEY@N`` or ``KEY=V1:V2``, or several of these joined by commas.
 
     ``auto`` tunes the strength of the method's penalties, if it has any, and then the task's ridge. With
     ``has_open_ends`` these two grids are extended while the best value is at an end. A grid that the user gives is
     never extended. ``is_fine`` asks for the grids of cross-validation, which can tell closer values apart.
     """
-    if text == AUTO:
-        names = [
-            name
-            for name, is_tunable in ((_STRENGTH, bool(_get_strengths(method))), (_RIDGE, _has_ridge(task)))
-            if is_tunable
-        ]
-        if not names:
-            raise ConfigError(
-                "--tune: neither the method has a strength nor the task an l2 that is a number. Leave it out, or name "
-                "a setting: KEY=V1:V2."
-            )
-    else:
-        names = [part.strip() for part in text.split(",")]
+    parts = [part.strip() for part in text.split(",")]
+    named_keys = {re.split("[=@]", part)[0] for part in parts}
+    automatic_keys = [key for key in list_automatic_settings(method, task) if key not in (_STEP_SIZE, *named_keys)]
+    names = [name for part in parts for name in (automatic_keys if part == AUTO else [part])]
+    if not names:
+        raise ConfigError(
+            "--tune: neither the method has a strength nor the task an l2 that is a number. Leave it out, or name "
+            "a setting: KEY=V1:V2."
+        )
     parsed_paths = [_parse_path(name, method, task, has_open_ends, is_fine) for name in names]
     return Candidates(tuple(path for path, _ in parsed_paths), tuple(changes for _, changes in parsed_paths))
+
+
+def list_automatic_settings(method: Method, task: TaskSettings) -> list[str]:
+    """Return the settings that a study tunes without being told. ``auto`` in a single run leaves out the step size."""
+    has_step_size = _has_default_step(method) or (_has_field(method, _STEP_SIZE) and type(method.step_size) is float)
+    presence = {_STEP_SIZE: has_step_size, _STRENGTH: bool(_get_strengths(method)), _RIDGE: _has_ridge(task)}
+    return [key for key, is_present in presence.items() if is_present]
+
+
+def _has_default_step(method: Method) -> bool:
+    """Return whether the ranks agree on the method's step size before round 0."""
+    return getattr(method, "common_step", False) is True and _has_field(method, _STEP_SIZE) and method.step_size is None
 
 
 def has_tunable_setting(key: str, method: Method, task: TaskSettings) -> bool:
@@ -137,6 +174,9 @@ def add_warm_sweep(method: Voted, text: str, task: Task) -> Voted:
         method.folds > 1
         or not can_warm_start
         or "=" in text
+        or "@" in text
+        or method.is_cold
+        or method.length
         or method.trial
         or method.shape[1] < 2
         or not method.reach.diameter
@@ -152,6 +192,8 @@ def _parse_path(
 ) -> tuple[wrappers.Path, tuple[Any, ...]]:
     """Return the search path of one hyperparameter, and a function for each value that applies it."""
     key, has_values, values = text.partition("=")
+    if not has_values and key not in (_RIDGE, _RELATIONS) and not (key == _STRENGTH and _get_strengths(method)):
+        return _spread_values(text, method, task)
     stronger_factors, weaker_factors = (
         ends.get(key, ()) if has_open_ends and not has_values else () for ends in (STRONGER_FACTORS, WEAKER_FACTORS)
     )
@@ -165,23 +207,17 @@ def _parse_path(
         return wrappers.Path(
             labels, factors.index(1.0), len(stronger_factors), len(weaker_factors), close=True
         ), changes
-    owner: Any = method if _has_field(method, key) else task
-    if not _has_field(owner, key):
-        raise make_unknown_name_error(
-            "setting for --tune", key, [field.name for field in (*_get_fields(method), *_get_fields(task))]
-        )
+    owner = _find_owner(key, method, task)
     if key == _RELATIONS and not has_values:
         raise ConfigError("--tune relations: which values? Write --tune relations=graph:learned,strength.")
     if has_values:
         grid = [value if key == _RELATIONS else _parse_number(owner, key, value) for value in values.split(":")]
-    elif key == _RIDGE:
+    else:
         default_ridge = getattr(task, _RIDGE) if _has_ridge(task) else 0.0
         grid = [
             factor * (default_ridge or 1e-3)
             for factor in (_FINE_RIDGES.factors if is_fine else (*stronger_factors, *RIDGE_FACTORS, *weaker_factors))
         ]
-    else:
-        raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
     for value in grid:
         replace(owner, **{key: value})  # This raises an error for a value that is not allowed.
     if owner is method:
@@ -194,6 +230,44 @@ def _parse_path(
     middle_index = len(stronger_factors) + (len(grid) - len(stronger_factors) - len(weaker_factors)) // 2
     may_resize = key == _RELATIONS or isinstance(grid[0], int)  # Such values may change the size of messages.
     return wrappers.Path(labels, middle_index, len(stronger_factors), len(weaker_factors), counts=may_resize), changes
+
+
+def _spread_values(text: str, method: Method, task: TaskSettings) -> tuple[wrappers.Path, tuple[Any, ...]]:
+    """Return the path and the changes of ``KEY@N``: N values at equal ratios, one of which is the setting's own."""
+    key, _, count_text = text.partition("@")
+    count = int(count_text) if re.fullmatch("[0-9]{1,2}", count_text) else _DEFAULT_COUNT
+    if count < 2 or ("@" in text and count_text != str(count)):
+        raise ConfigError(f"--tune {text}: the number of values must be from 2 to 99, as in {key}@5.")
+    above, below = _DECADES.get(key, (1, 1))
+    spacing = (above + below) / (count - 1)
+    first = round(above / spacing)
+    factors = [float(f"{10 ** (spacing * (first - index)):.3g}") for index in range(count)]
+    changes: tuple[Any, ...]
+    if key == _STRENGTH and _get_strengths(method):
+        labels = tuple(_describe_strengths(_scale_strengths(method, factor)) for factor in factors)
+        changes = tuple(lambda m, t, by=factor: (_scale_strengths(m, by), t) for factor in factors)
+    elif key == _STEP_SIZE and _has_default_step(method):
+        labels = tuple(f"{key}={100 * factor:g}%" for factor in factors)
+        changes = (lambda m, t: (m, t),) * count
+    else:
+        value = getattr(_find_owner(key, method, task), key)
+        if key == _RIDGE and _has_ridge(task):
+            value = float(value or 1e-3)
+        if not (isinstance(value, float) and value):
+            raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
+        values = ":".join(f"{value * factor:.3g}" for factor in factors)
+        path, changes = _parse_path(f"{key}={values}", method, task, False, False)
+        labels = path.labels
+    return wrappers.Path(labels, first, prefers_first=True), changes
+
+
+def _find_owner(key: str, method: Method, task: TaskSettings) -> Any:
+    """Return the method if it has a setting, or else the task. Raises ConfigError if neither has it."""
+    for owner in (method, task):
+        if _has_field(owner, key):
+            return owner
+    names = [field.name for field in (*_get_fields(method), *_get_fields(task))]
+    raise make_unknown_name_error("setting for --tune", key, names)
 
 
 def _has_ridge(task: TaskSettings) -> bool:

@@ -318,8 +318,9 @@ def judge_losses(
     is_private = has_epsilon(config.get("algorithm", {}))
     is_late = is_late_enough(earlier_round, config.get("rounds", 0))
     should_warn = should_converge and is_late and not config.get("personalise")
+    length = config.get("planning", {}).get("trial_rounds") or config.get("rounds", 0)
     if should_warn and (
-        convergence_warning := describe_unconverged(config["rounds"], losses, is_attacked, is_unbounded, is_private)
+        convergence_warning := describe_unconverged(length, losses, is_attacked, is_unbounded, is_private)
     ):
         return Ending(unconverged=convergence_warning)
     # A stopping criterion reports on convergence itself, and the losses of streams and of trials are not comparable.

@@ -307,6 +307,10 @@ def test_batches_have_the_bits_of_single_nodes(method, classes):
 def test_a_tuned_run_goes_on_from_a_checkpoint_to_the_same_bits(tmp_path):
     command = ("run", "-q", "--data", "synthetic:rows=20,features=4", "--ranks", "4", "--tune")
     command += ("--algorithm", "trace-norm", "--checkpoint-every", "7")
+    command += (
+        "--set",
+        "planning.chosen_rounds=1",
+    )  # The rounds count all trials, as in a stored run, and so can cut one.
     assert cli(*command, "--rounds", "400", "--out", str(tmp_path / "whole")).code == 0
     assert cli(*command, "--rounds", "21", "--out", str(tmp_path / "cut")).code == 0
     assert cli("run", "-q", "--resume", str(tmp_path / "cut"), "--rounds", "400").code == 0

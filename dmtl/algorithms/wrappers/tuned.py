@@ -53,6 +53,8 @@ class Path(NamedTuple):
     """Whether the values are whole numbers, which may change the shape of messages."""
     fades: bool = False
     """Whether each weaker value has only a fraction of the effect of the previous one, as for a small ridge."""
+    prefers_first: bool = False
+    """Whether the value nearest to ``first`` wins among those that are almost equally good, and not the earliest."""
 
 
 class State(NamedTuple):

@@ -21,6 +21,9 @@ equal on all ranks. One of n ranks moves it by at most 2 VOTE / n.
 changes the schedule of the rounds. All ranks try all values, each for the same number of rounds. A result is the median
 of a rank's own vote and those of its neighbours, so it lies between two honest votes wherever most of these are honest.
 Ranks may choose different values. What Byzantine ranks do to the models that are compared is the screen's concern.
+
+Runs that have a budget, or that compare step sizes, all start at the initial model, so that a trial shows what the
+final run will achieve. Other runs start at the model of a neighbouring value.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ import numpy as np
 from dmtl.algorithms.consensus.question import VOTE, Question, Reach, compute_vote
 from dmtl.algorithms.wrappers._folds import SCORE_TOLERANCE, Folds, descend_path, start_fold
 from dmtl.algorithms.wrappers.tuned import LOSS_TIE_RATIO, Path, Tuned
-from dmtl.algorithms.wrappers.until import compute_held_out_loss
+from dmtl.algorithms.wrappers.until import Until, compute_held_out_loss
 from dmtl.core._batched.values import each
 from dmtl.core.types import Inbox, Mix, Task, Vec, View
 
@@ -42,6 +45,12 @@ __all__ = ["State", "Voted", "search_path"]
 
 _ABSTENTION = 1.0
 """The number that a rank sends to abstain. Like any number beyond ``VOTE``, it does not count as a vote."""
+_CLEAR_GAIN = 0.01
+"""The gain in the log loss that a value needs over one nearer to the default, on a path that prefers this."""
+_MAX_SQUARED_NORM = 1e20
+"""A trial from the initial model stands still before its model exceeds this size, so that the others can follow."""
+_DIVERGED_SQUARED_NORM = 1e12
+"""Such a trial has an infinite loss if its model ends beyond this size, so that all diverged trials are equally bad."""
 
 
 class State(NamedTuple):
@@ -64,7 +73,7 @@ class State(NamedTuple):
     scores: Vec
     """(m,) The voted log loss of each value relative to the first on its path, or NaN for an untried value."""
     best: Vec
-    """(d,) The model of the best value on the current path."""
+    """(d,) The model of the best value on the current path, or the initial model if all runs start there."""
     asked: Question
     """The state of the reduction that combines the ranks' votes."""
     asking: bool
@@ -98,6 +107,12 @@ class Voted(Tuned):
     """The number of folds, or 1 for a single split. Cross-validation needs trials that end by convergence."""
     unit: float = field(default=0.0, kw_only=True)
     """The loss below which votes are differences and not log ratios. It is 0 for a loss in the units of the targets."""
+    length: int = field(default=0, kw_only=True)
+    """The number of rounds after which a trial ends at the latest, or 0. With it, all values are tried."""
+    final_length: int = field(default=0, kw_only=True)
+    """The number of rounds after which the final run ends at the latest, or 0."""
+    is_cold: bool = field(default=False, kw_only=True)
+    """Whether every run starts at the initial model."""
 
     def init(self, x0: Vec, task: Task, view: View) -> Any:
         """Start with the first value of the first setting."""
@@ -134,10 +149,15 @@ class Voted(Tuned):
         inner = algorithm.step(
             state.inner, self._trim_inbox(state, inbox), mix, trial_task, self._make_inner_view(state, view)
         )
+        is_final = state.stage == len(state.losses)
+        if self.is_cold and not is_final and not inner.x.dot(inner.x) < _MAX_SQUARED_NORM:
+            is_checked = isinstance(algorithm, Until)  # Its checks must stay in step with those of the other ranks.
+            inner = inner._replace(x=state.x, inner=state.inner.inner) if is_checked else state.inner
         state = state._replace(x=inner.x, inner=inner, round=view.round + 1)
-        if state.stage == len(state.losses):
-            return state._replace(over=algorithm.done(inner))
-        has_ended = view.round + 1 - state.began >= self.trial if self.trial else algorithm.done(inner)
+        elapsed = view.round + 1 - state.began
+        if is_final:
+            return state._replace(over=algorithm.done(inner) or 0 < self.final_length <= elapsed)
+        has_ended = elapsed >= self.trial if self.trial else algorithm.done(inner) or 0 < self.length <= elapsed
         if not has_ended:
             return state
         if state.folds is None:
@@ -156,6 +176,8 @@ class Voted(Tuned):
         # Values that the user gives may be far apart, or change the solver.
         is_warm = all(path.stride for path in self.paths) and not np.isnan(state.scores).all()
         previous_state = folds.states[folds.current]
+        if self.is_cold:
+            previous_state, is_warm = previous_state._replace(x=state.best), False
         inner = start_fold(self._get_choice(state), previous_state, is_warm, self._make_inner_view(state, view))
         return state._replace(x=inner.x, inner=inner)
 
@@ -165,6 +187,8 @@ class Voted(Tuned):
         A mean loss is passed as the loss of one row.
         """
         has_rows = rows > 0
+        if self.is_cold and state.x.dot(state.x) > _DIVERGED_SQUARED_NORM:
+            loss = np.inf
         losses = state.losses.copy()
         reference = self._find_reference(state)
         losses[state.stage] = loss
@@ -201,7 +225,7 @@ class Voted(Tuned):
         reference = self._find_reference(state)
         span = self._find_span(state.stage)
         scores[state.stage] = 0.0 if reference == state.stage else scores[reference] + mean_vote
-        best_model = state.x if scores[state.stage] <= np.nanmin(scores[span]) else state.best
+        best_model = state.x if not self.is_cold and scores[state.stage] <= np.nanmin(scores[span]) else state.best
         return self._start_next_run(state._replace(scores=scores, best=best_model), view._replace(round=view.round + 1))
 
     def _start_next_run(self, state: State, view: View) -> State:
@@ -213,7 +237,9 @@ class Voted(Tuned):
             index = path.first
             is_chosen = True
             if stage == len(state.scores):
-                index, is_chosen = search_path(path, state.scores[start : start + len(path.labels)], bool(self.trial))
+                index, is_chosen = search_path(
+                    path, state.scores[start : start + len(path.labels)], bool(self.trial or self.length)
+                )
             stage = stage if is_chosen else start + index
             indices.append(index)
             start += len(path.labels)
@@ -223,7 +249,9 @@ class Voted(Tuned):
             return self._start_fold(state, state.folds._replace(current=0), view)
         algorithm, trial_task = self._get_choice(state)
         inner = algorithm.init(
-            state.x if is_next_on_path else state.best, trial_task, self._make_inner_view(state, view)
+            state.x if is_next_on_path and not self.is_cold else state.best,
+            trial_task,
+            self._make_inner_view(state, view),
         )
         return state._replace(x=inner.x, inner=inner)
 
@@ -276,6 +304,9 @@ def search_path(path: Path, scores: Vec, tries_all: bool) -> tuple[int, bool]:
             high += 1
         elif not grid_scores.any():  # All scores are equal, so keep the default.
             return path.first, True
+        elif path.prefers_first:
+            rivals = np.flatnonzero(scores <= scores.min() + _CLEAR_GAIN).tolist()
+            return min(rivals, key=lambda index: (abs(index - path.first), scores[index])), True
         else:
             # Far out the losses are flat and methods slow, so a value beyond the initial grid must be clearly better.
             order = [*range(path.before, high), *reversed(range(low, path.before))]

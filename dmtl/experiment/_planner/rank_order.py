@@ -9,6 +9,8 @@ Ranks are referred to by number in ``--byzantine 3,7``, ``--slow``, ``--join``, 
 numbers count the tasks with ``rank_order=tasks``, in a study of several topologies, and if each rank brings its own
 file. Draws other than test rows and attackers, such as mini-batches, follow the rank.
 
+With ``rank_order=random`` ranks follow the tasks too, and the graph's nodes are shuffled among them.
+
 The planner stores this decision, because a stored configuration lists even randomly drawn Byzantine ranks by number.
 """
 
@@ -18,16 +20,20 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.random import Purpose, make_rng
 from dmtl.experiment._defence.byzantine_count import is_task_name
 from dmtl.experiment.config import Config, read_settings_file
 from dmtl.experiment.specs import Spec, describe_as_spec, make_from_spec
 from dmtl.experiment.user_code import is_import_path
+from dmtl.network.generators.common import renumber_nodes
+from dmtl.network.weights import Graph, Links, build_links
 
 
 def choose_rank_order(config: Config) -> tuple[str, str]:
     """Return the value that replaces ``rank_order="auto"``, and the reason if it is not ``"tasks"``."""
     if config.rank_order != "auto":
-        return config.rank_order, ""
+        return "tasks" if config.rank_order == "random" else config.rank_order, ""
     if not can_name_nodes(config.topology) or "{rank}" in str(config.data):
         return "tasks", ""
     earlier_config_path = Path(config.start_from, "config.toml")
@@ -43,6 +49,20 @@ def choose_rank_order(config: Config) -> tuple[str, str]:
             "tasks. To count the tasks, set rank_order=tasks."
         )
     return "tasks", ""
+
+
+def shuffle_nodes(graph: Graph, size: int, config: Config) -> Graph:
+    """Return the graph with its ``size`` nodes numbered at random. Raises CompatibilityError if they are fixed."""
+    schedule = (config.time_varying or {}).get("name")
+    if config.topology["name"] == "base-k" or schedule in ("base-k", "one-peer-exponential", "file"):
+        raise CompatibilityError(
+            f"rank_order=random renumbers the nodes, and {schedule or 'base-k'!r} schedules links by their numbers. "
+            "Leave out one of the two."
+        )
+    nodes = make_rng(config.seed, Purpose.RANK_ORDER).permutation(size)
+    if isinstance(graph, Links):
+        return build_links(nodes.argsort()[graph.pairs], size, graph.directed)
+    return renumber_nodes(graph, nodes.tolist())
 
 
 def can_name_nodes(topology: Spec) -> bool:

@@ -139,6 +139,7 @@ def test_sparse_tasks_with_few_rows_get_nearly_the_best_strength():
 )
 def test_any_grid_resumes_to_the_same_bits_and_is_reported(tmp_path, method, grid, cut):
     command = f"run -q --data {SMALL['data']} --ranks 3 --algorithm {method} --tune {grid} --checkpoint-every 50"
+    command += " --set planning.chosen_rounds=1"  # The rounds count all trials, as in a stored run, and so can cut one.
     for name, rounds in (("whole", 900), ("cut", cut)):
         assert cli(*command.split(), "--rounds", str(rounds), "--out", str(tmp_path / name)).code == 0
     assert cli("run", "-q", "--resume", str(tmp_path / "cut"), "--rounds", "900").code == 0
@@ -167,4 +168,4 @@ def test_tuning_leaves_a_penalty_screened():
 def test_too_few_rounds_for_folds_are_said():
     planned = plan(parse_config({**SMALL, "algorithm": "trace-norm", "tune": "auto", "rounds": 300}))
     assert planned.config.tune_folds == 1
-    assert any("too few for cross-validation" in warning for warning in planned.warnings)
+    assert any("too few for cross-validation" in sentence for sentence in planned.inferences)

@@ -68,4 +68,4 @@ def test_the_cells_of_a_study_share_the_slowest_solver(screens, solver):
 
 
 def test_a_named_screen_keeps_the_stopping_rule_of_a_tuned_run():
-    assert plan(screen="gate-cap-anchor", tune="strength=0.1:1", rounds=2000).config.stop
+    assert plan(screen="gate-cap-anchor", tune="strength=0.1:1").config.stop

@@ -59,6 +59,7 @@ def test_a_default_that_overrides_a_stored_file_is_stated(flags, assignments):
     [
         TUNED | {"screen": "auto"},
         TUNED | {"screen": "anchored-median", "rounds": 600},
+        TUNED | {"tune_folds": 2, "rounds": 600},
         {"algorithm": "diffusion", "tune": "l2", "topology": "exponential:directed=true"},
         {"algorithm": "pmtl", "screen": "auto", "stop": "gap=1e-3", "tune": "l2"},
         {"algorithm": "laplacian", "screen": "median", "byzantine": 1},
@@ -77,7 +78,7 @@ def test_a_tuned_run_of_the_automatic_screen_keeps_its_fixed_length_with_another
 
 
 def test_evaluations_do_not_remove_a_stopping_criterion():
-    settings = TUNED | {"screen": "anchored-median", "rounds": 600}
+    settings = TUNED | {"tune_folds": 2, "rounds": 600}
     assert make_plan(**settings, eval_every=100).config.stop == make_plan(**settings).config.stop != ""
 
 
@@ -95,7 +96,16 @@ def test_a_malformed_record_is_refused(planning):
 
 
 def test_a_run_without_a_stopping_criterion_resumes_without_one(tmp_path):
-    options = ["--data", RUN["data"], "--ranks", "4", "--topology", "exponential:directed=true"]
+    options = [
+        "--data",
+        RUN["data"],
+        "--ranks",
+        "4",
+        "--topology",
+        "exponential:directed=true",
+        "--algorithm",
+        "diffusion",
+    ]
     options += ["--tune", "l2=0.1:1", "--checkpoint-every", "100"]
     assert commands.dmtl("run", "-q", *options, "--out", str(tmp_path / "run")).code == 0
     stored = tomllib.loads((tmp_path / "run" / "config.toml").read_text())
