@@ -26,8 +26,9 @@ from dmtl.core.types import Algorithm, Attack, Block, Inbox, Task, View
 __all__ = ["Forge"]
 
 Aim = Literal["erase", "mislead", "pull", "flatten", "echo"]
-TRIAL_DISTANCES = 2.0 ** np.arange(0.0, 7.0)
-"""The distances from the target's message that are tried, relative to the median distance of the honest messages."""
+MAX_DISTANCE = 64.0
+"""The largest distance from the target's message that is tried, relative to the median one of the honest messages."""
+_BISECTION_FACTORS = (16.0, 4.0, 2.0)
 MARGIN = 0.5
 """The share of the largest accepted distance that is used, since the target's screen differs from the attacker's."""
 DEFAULT_DISTANCE = 4.0
@@ -43,7 +44,7 @@ class Forge(Rushing):
     z_i = x_i + c s_i u for each vector: x_i is the target's, s_i the median distance of the honest messages from it.
     With aim=erase u points from x_i to 0, and the votes say that tasks have nothing in common. With aim=mislead u is a
     random direction of each vector's own, the same for all colluders and in all rounds, and the votes say that all
-    tasks are alike. The attacker runs the honest method too. In each round it tries seven values of c from 1 to 64 on
+    tasks are alike. The attacker runs the honest method too. In each round it bisects the values c = 1, 2, 4 ... 64 on
     that copy, and takes half of the largest one that gets full trust. Where a method has no votes, as in gossip,
     it makes no search and c = 4, so a gate drops the message. 'rewind' stays inside such screens.
     Three more aims use the layout of the messages of 'empirical-bayes', and are aim=mislead against other methods.
@@ -149,20 +150,33 @@ class _Searching(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, vote_count = outbox.copy(), self.method.message_votes(task) if self.method else 0
-        random_directions = make_rng(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(outbox.shape[1:])
-        for victim in iterate_victims(outbox, inbox, view):
-            directions = -victim.message if self.erases else random_directions.copy()
-            if vote_count:  # Intercepts stay, since they are learnt from few rows and directions have none.
-                directions[:, task.dim - task.intercepts :], directions[-vote_count:] = 0, 0
-            lengths = np.linalg.norm(directions, axis=1, keepdims=True)
-            move, size = victim.spread * directions / np.where(lengths > 0, lengths, 1), DEFAULT_DISTANCE
-            if self.method and vote_count:
-                trust = self.method.acceptance(self.state, outbox[victim.row] + TRIAL_DISTANCES[:, None, None] * move)
-                size = TRIAL_DISTANCES[np.argmax(TRIAL_DISTANCES * (trust == 1))] * MARGIN
-            malicious[victim.row] = victim.message + size * move
-            if vote_count:
-                shift_votes(
-                    malicious[victim.row, -vote_count:],
-                    -_CREDULOUS_VOTE_CHANGE if self.erases else _CREDULOUS_VOTE_CHANGE,
-                )
+        victims = list(iterate_victims(outbox, inbox, view))
+        if not victims:
+            return malicious, memory
+        rows = [victim.row for victim in victims]
+        messages = np.stack([victim.message for victim in victims])
+        if self.erases:
+            directions = -messages
+        else:
+            directions = make_rng(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(outbox.shape[1:])[None]
+        if vote_count:  # Intercepts stay, since they are learnt from few rows and directions have none.
+            directions[..., task.dim - task.intercepts :], directions[:, -vote_count:] = 0, 0
+        lengths = np.linalg.norm(directions, axis=2, keepdims=True)
+        moves = np.stack([victim.spread for victim in victims]) * directions / np.where(lengths > 0, lengths, 1)
+        if self.method and vote_count:
+            messages += MARGIN * _find_trusted_distances(self.method, self.state, outbox[rows], moves) * moves
+            shift_votes(messages[:, -vote_count:], -_CREDULOUS_VOTE_CHANGE if self.erases else _CREDULOUS_VOTE_CHANGE)
+        else:
+            messages += DEFAULT_DISTANCE * moves
+        malicious[rows] = messages
         return malicious, memory
+
+
+def _find_trusted_distances(method: Algorithm[Any], state: Any, messages: Block, moves: Block) -> Block:
+    """Return the largest factors (k, 1, 1) on the ``moves`` (k, f, d) of ``messages`` that keep full trust, or 1."""
+    distances = np.ones((len(messages), 1, 1))
+    for factor in _BISECTION_FACTORS:
+        trials = np.minimum(factor * distances, MAX_DISTANCE)
+        is_trusted = method.acceptance(state, messages + trials * moves) == 1
+        distances = np.where(is_trusted[:, None, None], trials, distances)
+    return distances
