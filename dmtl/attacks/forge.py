@@ -153,7 +153,7 @@ class _Searching(Rushing):
         victims = list(iterate_victims(outbox, inbox, view))
         if not victims:
             return malicious, memory
-        rows = [victim.row for victim in victims]
+        rows = np.array([victim.row for victim in victims], like=outbox)
         messages = np.stack([victim.message for victim in victims])
         if self.erases:
             directions = -messages
