@@ -310,7 +310,7 @@ def make_first_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any])
 
 def make_silent_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:
     """Return an inbox in which all messages are missing. Small ones are shared between ranks."""
-    is_small = (1 + sources) * shape[0] * shape[1] <= _SMALL
+    is_small = (1 + sources) * shape[0] * shape[1] * dtype.itemsize <= MIN_DEFERRED_BYTES
     make = _make_cached_silent_inbox if is_small else _make_cached_silent_inbox.__wrapped__
     return make(sources, *shape, dtype)
 

@@ -36,7 +36,9 @@ class Board:
 
     def __init__(self, nodes: Sequence[Node], remote_links: Sequence[Link] = ()) -> None:
         common_links = ((node.view.rank, ALL) for node in nodes)
-        edge_links = ((node.view.rank, target) for node in nodes for target in node.view.targets)
+        # Scattered among the others, the rows of attackers would touch every large page of memory.
+        senders = sorted(nodes, key=lambda node: not node.attack)
+        edge_links = ((node.view.rank, target) for node in senders for target in node.view.targets)
         self._row_by_link = {
             link: row for row, link in enumerate(chain(remote_links, common_links, edge_links), start=1)
         }
