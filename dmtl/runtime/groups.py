@@ -128,6 +128,8 @@ class Group:
     rushing = False
     attack = None
     channel = None
+    keeps_inboxes = True
+    """Whether states must hold the messages of their last round. It can be changed until the first round."""
 
     def __init__(self, nodes: Sequence[Node], places: Places, process: int) -> None:
         """Create the group of a ``process``. ``nodes`` are the nodes of its ranks, in ascending order of rank."""
@@ -242,7 +244,9 @@ class Group:
             return partial(self._joint_nodes.run_round, states, exchange)
         if self._local_round is None:
             border = _Border(self, exchange) if exchange and (self.incoming_slots or self.outgoing_slots) else None
-            self._local_round = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
+            self._local_round = LocalRound(
+                self.nodes, dict(zip(self.nodes, states, strict=True)), border, self.keeps_inboxes
+            )
         return partial(self._local_round.finish_round, self._local_round.begin_round(states), get_round(states))
 
 

@@ -22,7 +22,7 @@ from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.loop import Stop, is_record_due
 from dmtl.core.mailbox import MIN_DEFERRED_BYTES, find_silent, make_inbox
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Inbox, Outbox
+from dmtl.core.types import Block, Inbox, Outbox
 from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, get_round
 from dmtl.runtime._similar_nodes import group_by_degree
@@ -118,10 +118,13 @@ class Border(Protocol):
 class _Port:
     """The connection of a single node or of a batch to the board, with the buffer of its received messages.
 
-    ``rushing`` has the rushing ranks of all processes.
+    ``rushing`` has the rushing ranks of all processes. With ``shared_blocks``, honest ports of one shape use the same
+    buffer, and fill it just before their step.
     """
 
-    def __init__(self, board: Board, sender: Node | NodeBatch, rushing: frozenset[int]) -> None:
+    def __init__(
+        self, board: Board, sender: Node | NodeBatch, rushing: frozenset[int], shared_blocks: dict[Any, Block] | None
+    ) -> None:
         nodes = sender.nodes if isinstance(sender, NodeBatch) else [sender]
         self.sender: Any = sender
         self.nodes = nodes
@@ -131,6 +134,10 @@ class _Port:
         self._reader = Reader.for_nodes(board, nodes)
         self._layout = Layout(np.array([1 + len(node.view.sources) for node in nodes]), sender is nodes[0])
         self._block = np.zeros((self._layout.total, *board.rows.shape[1:]), board.rows.dtype)
+        self._shares_block = False
+        if shared_blocks is not None and not nodes[0].view.colluders:  # Byzantine ranks save their last inbox.
+            self._block = shared_blocks.setdefault((self._block.shape, self._block.dtype), self._block)
+            self._shares_block = True
         # Two rushing ranks would wait for each other for ever, so they exchange the messages of the last round.
         is_late = [self.rushes and source in rushing for node in nodes for source in node.view.sources]
         self._ages = np.array(is_late, np.int64)
@@ -156,6 +163,10 @@ class _Port:
 
     def receive(self) -> None:
         """Fill ``inbox`` from the board. That overwrites the last round's messages."""
+        if not self._shares_block:
+            self._read_board()
+
+    def _read_board(self) -> None:
         self._reader.read(self._block)
         self.inbox = self._complete_inbox
         is_silent = find_silent(self._block)
@@ -166,15 +177,25 @@ class _Port:
 
     def step(self, state: Any) -> Any:
         """Return the state after a step with the received messages."""
+        if self._shares_block:
+            self._read_board()
         return self.sender.step(state, self.inbox)
 
 
 class LocalRound:
-    """Runs the rounds of the ranks of one process. Similar nodes step together; see ``_node_batches``."""
+    """Runs the rounds of the ranks of one process. Similar nodes step together; see ``_node_batches``.
+
+    Without ``keeps_inboxes`` the messages in an honest rank's state are meaningless after its step, which saves memory.
+    """
 
     def __init__(
-        self, nodes: Mapping[int, Node], states: Mapping[int, NodeState], border: Border | None = None
+        self,
+        nodes: Mapping[int, Node],
+        states: Mapping[int, NodeState],
+        border: Border | None = None,
+        keeps_inboxes: bool = True,
     ) -> None:
+        self._shared_blocks: dict[Any, Block] | None = None if keeps_inboxes else {}
         self.nodes = nodes
         self._border = border
         self._rushing = border.rushing if border else frozenset(rank for rank, node in nodes.items() if node.rushing)
@@ -194,11 +215,16 @@ class LocalRound:
         single_nodes = {rank: node for rank, node in self.nodes.items() if rank not in batched_ranks}
         self._single_ranks = list(single_nodes)
         self._ports: list[Any] = [
-            _Port(board, node, self._rushing) if type(board) is Board else board.make_port(node, self._rushing)
+            _Port(board, node, self._rushing, self._shared_blocks)
+            if type(board) is Board
+            else board.make_port(node, self._rushing)
             for node in single_nodes.values()
             for board in [self._boards[node.message_format]]
         ]
-        self._ports += [_Port(self._boards[batch.nodes[0].message_format], batch, self._rushing) for batch in batches]
+        self._ports += [
+            _Port(self._boards[batch.nodes[0].message_format], batch, self._rushing, self._shared_blocks)
+            for batch in batches
+        ]
 
     def round(self, states: list[NodeState]) -> None:
         """Run one round and update ``states``, which has the order of the nodes. ``LocalRound.run_round`` is faster."""

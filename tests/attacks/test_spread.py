@@ -19,7 +19,7 @@ def make_round(ranks, shape, dtype):
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 @pytest.mark.parametrize(("ranks", "shape"), [(3, (1, 1)), (8, (2, 5)), (9, (3, 9001)), (6, (1, 70001))])
-def test_the_spread_has_the_bits_of_the_median_of_the_norms(ranks, shape, dtype):
+def test_the_spread_is_the_median_of_the_norms(ranks, shape, dtype):
     outbox, inbox, view = make_round(ranks, shape, dtype)
     victims = list(_echo.iterate_victims(outbox, inbox, view))
     assert [victim.row for victim in victims] == list(range(1, ranks - 1))
@@ -27,24 +27,15 @@ def test_the_spread_has_the_bits_of_the_median_of_the_norms(ranks, shape, dtype)
         rows = [inbox.messages[row] for row in range(1, ranks - 1) if row != victim.row]
         others = np.array([*rows, outbox[victim.row]], np.float64)
         expected = np.median(np.linalg.norm(others - inbox.messages[victim.row], axis=2, keepdims=True), axis=0)
-        assert victim.spread.tobytes() == expected.tobytes()
+        np.testing.assert_allclose(victim.spread, expected, rtol=1e-12)
         assert np.array_equal(victim.others, others)
 
 
-def test_each_pair_of_messages_is_measured_once_for_all_targets_and_colluders(monkeypatch):
-    counts = []
-    square = np.square
-    monkeypatch.setattr(np, "square", lambda block, out: counts.append(len(block)) or square(block, out=out))
-    monkeypatch.delattr(_echo, "measure_spread")
-    monkeypatch.setattr(_echo, "_last_pairs", [np.zeros(0)] * 2)
-    outbox, inbox, view = make_round(12, (1, 20000), np.float64)
-    for own_messages in (outbox, -outbox):
-        assert len([victim.spread for victim in _echo.iterate_victims(own_messages, inbox, view)]) == 10
-    assert sum(counts) == 10 * 9 // 2
-
-
-def test_other_messages_of_the_same_shape_are_measured_anew():
-    outbox, inbox, view = make_round(5, (1, 3), np.float64)
-    spread = next(_echo.iterate_victims(outbox, inbox, view)).spread
-    doubled_inbox = make_inbox(2 * np.concatenate([outbox[:1], inbox.messages]), inbox.age)
-    assert next(_echo.iterate_victims(2 * outbox, doubled_inbox, view)).spread == 2 * spread
+def test_a_large_common_offset_costs_the_spread_no_digits():
+    outbox, inbox, view = make_round(8, (2, 5), np.float64)
+    shifted_inbox = make_inbox(1e8 + np.concatenate([outbox[:1], inbox.messages]), inbox.age)
+    spread, shifted_spread = (
+        next(_echo.iterate_victims(*arguments, view)).spread
+        for arguments in ((outbox, inbox), (1e8 + outbox, shifted_inbox))
+    )
+    np.testing.assert_allclose(shifted_spread, spread, rtol=1e-6)

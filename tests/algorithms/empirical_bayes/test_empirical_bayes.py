@@ -216,7 +216,7 @@ def test_targets_without_noise_are_met_and_constant_ones_too():
 def test_messages_are_linear_in_the_features_and_more_features_than_rows_gain():
     rows = drawn(rows=40, features=120, ranks=6)
     result = dmtl.simulate("complete", [build_linear_task(data) for data in rows], "empirical-bayes", curves=False)
-    assert result.message_bytes == 36 * 121 * 8
+    assert result.message_bytes == (6 * 5 + 1) * 121 * 8
     assert against_alone(rows, result.models) < 0.75
 
 

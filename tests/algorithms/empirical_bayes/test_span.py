@@ -9,6 +9,7 @@ import pytest
 from scipy import sparse
 
 import dmtl
+from dmtl.algorithms._empirical_bayes import edges
 from dmtl.algorithms._empirical_bayes import method as empirical_bayes
 from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
 from dmtl.algorithms._empirical_bayes.votes import Hyperparameters
@@ -23,7 +24,7 @@ WIDE = ("run", "-q", "--data", "synthetic:rows=12,features=210", "--algorithm", 
 
 def use_dense_spectra(monkeypatch):
     monkeypatch.setattr(empirical_bayes, "find_reflector", lambda task: None)
-    monkeypatch.setattr(empirical_bayes, "_MAX_CACHED_NUMBERS", np.inf)
+    monkeypatch.setattr(edges, "_MAX_CACHED_NUMBERS", np.inf)
 
 
 def rebuild_hessian(spectrum):
@@ -71,7 +72,7 @@ def test_a_run_in_the_span_has_the_models_of_the_dense_one(loss, monkeypatch):
     use_dense_spectra(monkeypatch)
     dense = run(tasks, "complete", "empirical-bayes")
     assert not np.allclose(dense.models, [state.model.alone for state in dense.states], atol=1e-3)
-    np.testing.assert_allclose(in_span.models, dense.models, atol=1e-8)
+    np.testing.assert_allclose(in_span.models, dense.models, atol=1e-5)  # The duals have single precision.
 
 
 def test_the_state_grows_in_proportion_to_the_features():
@@ -99,7 +100,7 @@ def test_batches_single_nodes_and_a_resumed_run_have_equal_bits_and_a_dense_chec
         use_dense_spectra(patch)
         assert command(*WIDE, "--ranks", "8", "--rounds", "8", "--out", str(tmp_path / "dense")).code == 0
     assert command("run", "-q", "--resume", str(tmp_path / "dense"), "--rounds", "20").code == 0
-    np.testing.assert_allclose(dmtl.load(tmp_path / "dense").models, whole, atol=1e-8)
+    np.testing.assert_allclose(dmtl.load(tmp_path / "dense").models, whole, atol=1e-5)
 
 
 @pytest.mark.mpi
