@@ -5,7 +5,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._empirical_bayes.edges import compute_differences
-from dmtl.results.checkpoints import Saved
+from dmtl.results.checkpoints import Saved, _upgrade_checkpoint, flatten_to_arrays, make_checkpoint
 from dmtl.results.files import read_arrays
 from dmtl.runtime.groups import Group
 from tests.support.commands import dmtl as command
@@ -65,3 +65,12 @@ def test_there_are_no_more_folds_than_ranks_unless_stated(method, ranks, folds):
     plan = dmtl.plan(dmtl.load({"algorithm": method, "topology": "complete"}), ranks=ranks)
     assert plan.config.algorithm["folds"] == folds
     assert plan.node(0).message_shape == (5 * folds + 1, 21)
+
+
+def test_stored_duals_in_double_precision_are_rounded():
+    plan = dmtl.plan(dmtl.load({"algorithm": "empirical-bayes", "topology": "complete"}), ranks=3)
+    node = plan.node(0)
+    state = node.start()
+    duals = np.random.default_rng(0).normal(size=(2, *state.model.common.shape))
+    arrays = flatten_to_arrays(make_checkpoint(state)) | {"model.duals": duals, "format": np.asarray(20)}
+    assert _upgrade_checkpoint(node, state, arrays).model.duals.tobytes() == duals.astype(np.float32).tobytes()
