@@ -9,7 +9,7 @@ from dmtl.study._shared_solver import choose_solvers
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
-RUN = {"data": "synthetic:rows=12,features=4", "ranks": 8, "topology": "complete", "algorithm": "laplacian"}
+RUN = {"data": "synthetic:rows=12,features=4", "ranks": 8, "topology": "complete", "algorithm": "laplacian:1"}
 
 
 def plan(**settings):

@@ -35,7 +35,7 @@ def make_tasks(ranks):
         ("complete", "pdmm", "pdmm:rho=1"),
         ("ring", "pdmm", "pdmm:rho=1"),
         ("ring", "dadmm", "dadmm:rho=0.5"),
-        ("complete", "network-lasso", "network-lasso:sigma=0.3"),
+        ("complete", "network-lasso:strength=0.1", "network-lasso:strength=0.1,sigma=0.3"),
     ],
 )
 def test_the_chosen_value_reaches_the_same_minimiser_sooner(graph, method, declared):

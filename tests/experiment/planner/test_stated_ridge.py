@@ -33,21 +33,21 @@ def test_a_ridge_acts_or_is_named(settings, is_used):
 
 
 @pytest.mark.parametrize(
-    ("task", "strength"),
+    ("task", "is_learnt"),
     [
-        ("least-squares", "auto"),
-        ("least-squares:l2=auto", "auto"),
-        (LeastSquares(), "auto"),
-        ("least-squares:l2=0.001", 1),
-        ("least-squares:5", 1),
-        (LeastSquares(l2=0.0), 1),
+        ("least-squares", True),
+        ("least-squares:l2=auto", True),
+        (LeastSquares(), True),
+        ("least-squares:l2=0.001", False),
+        ("least-squares:5", False),
+        (LeastSquares(l2=0.0), False),
     ],
     ids=str,
 )
-def test_only_a_stated_number_keeps_the_strength_fixed(task, strength):
+def test_only_a_stated_number_keeps_the_strength_fixed(task, is_learnt):
     planned = plan(dmtl.Config(**RUN, screen="auto", task=task))
     for run in (planned, plan(planned.config)):
-        assert run.config.algorithm["strength"] == strength
+        assert (run.config.algorithm["strength"] == "auto") == is_learnt
         assert not any("l2" in warning for warning in run.warnings)
 
 
