@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from dmtl.formats.migration import drop_retired_settings
 from dmtl.formats.numbers import check_format_number
 from dmtl.formats.table import FORMAT
 
+GRID_FILE = "study.json"
+"""The file that says what a study compares."""
 ALL_RANKS = "all ranks"
 """The trait of a study whose stored cells score all honest ranks of each run, and not the same ones."""
 SEPARATE_GRAPHS = "separate graphs"
@@ -16,6 +19,11 @@ SEPARATE_GRAPHS = "separate graphs"
 UNRECORDED_SPLIT = "unrecorded split"
 """The trait of a study that has not recorded whether its data bring their own test rows."""
 _LAST_FORMAT_BY_TRAIT = {ALL_RANKS: 8, SEPARATE_GRAPHS: 12, UNRECORDED_SPLIT: 11}
+
+
+def is_study(folder: str) -> bool:
+    """Return whether a folder has the results of a study."""
+    return Path(folder, GRID_FILE).is_file()
 
 
 def encode_grid(fields: Mapping[str, Any]) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from dmtl.experiment._defence.byzantine_count import parse_count
 from dmtl.experiment._stored_code import admit_stored_code
 from dmtl.experiment.config import parse_config
 from dmtl.experiment.plan import plan_for_runner
+from dmtl.formats.studies import GRID_FILE
 from dmtl.places import guard_imports
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT
 from dmtl.results._harm import judge_seeds
@@ -34,7 +35,7 @@ from dmtl.study._comparison import describe_capacity, get_capacity
 from dmtl.study._harm import find_unattacked_ranks, judge_harm
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
-from dmtl.study._results import COST_METRICS, GRID_FILE, Ranks, Result
+from dmtl.study._results import COST_METRICS, Ranks, Result
 from dmtl.study._scored_ranks import RATES, THREAT_SETTINGS, extract_errors, get_metric_sign
 from dmtl.study._setup import describe_setup
 from dmtl.study.statistics import (

@@ -14,6 +14,7 @@ from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.experiment._stored_code import ConsentError, admit_stored_code
 from dmtl.formats.releases import is_other_release
+from dmtl.formats.studies import GRID_FILE
 from dmtl.places import guard_imports
 from dmtl.results.report._canvas import WIDTHS, add_legend, make_panels, set_log_scale, style_axes
 from dmtl.results.report.figures import COLOURS
@@ -23,7 +24,6 @@ from dmtl.study._plots._arrival import MAX_DISTANCE, Arrival, load_arrival, meas
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
 from dmtl.study._plots.sources import describe_redrawn_lines, locate_files
-from dmtl.study._results import GRID_FILE
 from dmtl.study.runs import show_progress
 from dmtl.study.statistics import compute_mean_interval
 from dmtl.study.tables import format_aligned_rows
