@@ -77,8 +77,8 @@ data.tables data.tables._formula data.tables._formula.bases data.tables._formula
 data.tables._formula.terms data.tables._labels data.tables._labels.codebook data.tables.schema results._model
 results._model._tensors results._model.class_scores results._model.fit_record results._model.flagged
 results._model.model_choice results._model.model_file results._model.summary results.report results.report.formatting
-results.report.hindsight results.report.limits results.report.message_status results.report.metrics
-results.report.reader results.report.stream results.report.summary
+results.report.message_status results.report.metrics
+results.report.reader results.report.summary
 """
 """all such modules that a plain attacked run of a classifier loads, by whatever import; the same rule holds"""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import numpy as np
 import pytest
 
 RANK = """
@@ -35,6 +36,7 @@ def list_modules_and_end(backend, code):
 MpiBackend.exit = list_modules_and_end
 main()
 """
+COMMAND = "import atexit, sys; from dmtl.__main__ import main; atexit.register(lambda: print(*sys.modules)); main()"
 UNUSED = (
     *("scipy", "pandas", "sklearn", "torch", "numba", "matplotlib", "rich"),
     *("dmtl._mixed.fit", "dmtl.algorithms._mixed_model", "dmtl.algorithms._median_pull", "dmtl.algorithms.lifts"),
@@ -64,9 +66,24 @@ def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpir
 
 
 def test_the_rank_that_reports_a_plain_run_loads_neither_tuning_nor_the_method_for_neural_networks(tmp_path):
-    code = "import atexit, sys; from dmtl.__main__ import main; atexit.register(lambda: print(*sys.modules)); main()"
-    command = [sys.executable, "-c", code, "run", "--ranks", "3", "--rounds", "2", "--out", str(tmp_path / "run")]
+    command = [sys.executable, "-c", COMMAND, "run", "--ranks", "3", "--rounds", "2", "--out", str(tmp_path / "run")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
     assert "dmtl.results.report.reader" in done.stdout.split()
     assert not {"dmtl.algorithms.wrappers.tuned", "dmtl.algorithms._median_pull"} & set(done.stdout.split())
+
+
+def test_a_run_on_one_file_and_its_report_load_neither_plug_ins_nor_figures(tmp_path):
+    def list_modules(words):
+        command = [sys.executable, "-c", COMMAND, *words.split()]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, cwd=tmp_path)
+        assert done.returncode == 0, done.stderr
+        return set(done.stdout.splitlines()[-1].split())
+
+    x = np.random.default_rng(0).normal(size=(90, 3))
+    np.savez(tmp_path / "rows.npz", X=x[:, :2], y=x.sum(axis=1), task=np.arange(90) % 3)
+    unused = {"importlib.metadata", "networkx", "scipy", "matplotlib", "dmtl.algorithms.lifts", "dmtl.study"}
+    assert not unused & list_modules("run --data rows.npz --algorithm pdmm --topology complete --out run")
+    modules = list_modules("report run")
+    assert not {*unused, "dmtl.experiment.plan", "dmtl.runtime.runner"} & modules
+    assert sum(name.startswith("dmtl.") for name in modules) <= 250

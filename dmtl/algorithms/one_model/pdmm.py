@@ -50,7 +50,7 @@ class PDMM(Algorithm[State], Capped):
         z_ij+ = (1 - theta) z_ij + theta y_ji
     The first step is the proximal map of f_i with the weight rho deg_i, at -sum_j A_ij z_ij / (rho deg_i). A rank
     without neighbours takes proximal-point steps. A map without a closed form is approached from the last model, until
-    its gradient has shrunk by the factor 0.1 / (1 + t / 100)^2 in round t; with a cap it is solved to rounding.
+    its gradient has shrunk by the factor 0.03 / (1 + t / 100)^2 in round t; with a cap it is solved to rounding.
 
     Convergence: theta = 1/2 is Douglas-Rachford splitting, or ADMM on the edges, and converges for every convex f.
     The original PDMM has theta = 1, which is Peaceman-Rachford splitting. It is faster, and is proven to converge for

@@ -12,7 +12,6 @@ from numpy.typing import NDArray
 
 from dmtl.results.report.figures import RED, escape_label, make_empty_figure
 from dmtl.results.report.formatting import MANY_RANKS
-from dmtl.results.report.layouts import lay_out_graph
 from dmtl.results.report.reader import RankRun, Run
 
 if TYPE_CHECKING:
@@ -104,6 +103,8 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
 def _lay_out_run(run: Run) -> Positions:
     """Return the positions of the ranks as ``dmtl topology`` draws them, or a spring layout without config.toml."""
     import networkx as nx  # A report without figures need not load it.
+
+    from dmtl.results.report.layouts import lay_out_graph
 
     graph = nx.Graph()
     graph.add_nodes_from(range(run.size))
