@@ -54,7 +54,7 @@ class Collaborative(Algorithm[State]):
     nothing, ever or for most of the run, is absent: the anchors of its edge follow the local model. Differences from
     the paper: the proximal map replaces its local solver, and reflections replace copies and duals, which halves the
     messages; pairs meet in rounds; c_k. It does not use a screen: a malicious message moves a model in proportion to
-    its size, without a bound.
+    its size, without a bound. A proximal map without a closed form is solved as inexactly as in 'pdmm'.
 
     Message: the reflections of x and of the copy of the neighbour's model, one message per edge, f = 2; with gossip one
     number more in each: 1 if the rank proposes to this neighbour.

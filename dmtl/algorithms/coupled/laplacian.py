@@ -73,7 +73,8 @@ class Laplacian(Accelerated[State], Accelerable):
         z_k+ = x_k+ + beta_k (x_k+ - x_k)
     The momentum beta_k rises to (1 - q) / (1 + q), where q^2 = m_k / (m_k + rho_k), and f_k is m_k-strongly convex. So
     the number of rounds does not depend on the largest curvature L_k. A proximal map without a closed form is used only
-    where L_k > 100 rho_k. Elsewhere the step x_k+ = z_k - (grad f_k(z_k) + p_k) / (L_k + rho_k) costs less.
+    where L_k > 100 rho_k, and is solved from z_k until its gradient has shrunk by the factor 1e-4. Elsewhere the step
+    x_k+ = z_k - (grad f_k(z_k) + p_k) / (L_k + rho_k) costs less.
 
     Convergence: the plain form is gradient descent on the joint objective, so constant mu_k <= 1 / (L_k + 2 strength
     c_k) reach its exact minimiser. On a time-varying graph w changes in each round, and the gradient is stochastic.
