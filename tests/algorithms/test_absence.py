@@ -27,7 +27,7 @@ def test_the_limit_is_that_of_the_graph_without_the_silent_rank(method, attack):
 
 
 @pytest.mark.parametrize("attack", ["silent", FALLS_SILENT])
-@pytest.mark.parametrize("method", ["collaborative", "private-coordinate-descent"])
+@pytest.mark.parametrize("method", ["collaborative:strength=1", "private-coordinate-descent"])
 def test_the_edges_of_a_silent_rank_leave_the_objective(method, attack):
     models = learn_beside(method, attack)
     slopes = [GRAPH.degree[rank] * TASKS[rank].grad(models[rank]) for rank in range(4)]

@@ -73,7 +73,7 @@ def test_mocha_with_a_cap_minimises_hubers_function_of_the_differences():
         return sum(task.loss(x) for task, x in zip(TASKS, w, strict=True)) + huber.sum()
 
     best = minimize(objective, ALONE.ravel(), tol=1e-12).x.reshape(5, 3)
-    np.testing.assert_allclose(models(MOCHA(delta=0.0, cap=CAP), 150), best, atol=1e-5)
+    np.testing.assert_allclose(models(MOCHA(strength=1.0, delta=0.0, cap=CAP), 150), best, atol=1e-5)
 
 
 @every

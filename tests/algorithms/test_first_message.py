@@ -37,7 +37,7 @@ def test_four_bits_give_the_scales_of_exact_messages(algorithm, field):
 
 @pytest.mark.parametrize(
     ("algorithm", "compressor"),
-    [(METHODS[1], "bfloat16"), ("laplacian", "quantise")],
+    [(METHODS[1], "bfloat16"), ("laplacian:strength=1", "quantise")],
 )
 def test_other_runs_begin_at_once(algorithm, compressor):
     assert (simulate(algorithm, 1, compressor).models != simulate(algorithm, 5, compressor).models).any()

@@ -149,7 +149,7 @@ def test_a_slow_start_under_a_huge_strength_is_not_taken_for_the_end():
 @pytest.mark.parametrize("name", ["numbers", "three classes"])
 def test_losses_without_a_ridge_leave_the_mean_where_nothing_holds_it(name):
     tasks = tasks_of(name, l2=0.0)
-    models = fit("mean-regularised", tasks, rounds=40).models
+    models = fit("mean-regularised:strength=1", tasks, rounds=40).models
     slopes = np.array([task.grad(w) for task, w in zip(tasks, models, strict=True)])
     p = tasks[0].dim - tasks[0].intercepts
     slopes[:, :p] += (models - models.mean(axis=0))[:, :p]
@@ -158,7 +158,7 @@ def test_losses_without_a_ridge_leave_the_mean_where_nothing_holds_it(name):
 
 
 def test_least_squares_need_one_average_for_their_mean():
-    run = fit("mean-regularised", tasks_of("numbers"), rounds=T // 2)
+    run = fit("mean-regularised:strength=1", tasks_of("numbers"), rounds=T // 2)
     assert np.abs(smooth_part("numbers", "mean-regularised", 1.0, run.models)[1]).max() < 1e-6
 
 
@@ -244,14 +244,14 @@ def test_where_any_task_offers_a_gradient_only_all_take_gradient_steps(method, h
     ids=lambda settings: next(iter(settings)),
 )
 def test_runs_whose_messages_or_gradients_are_not_exact_have_no_momentum(settings):
-    planned = plan(parse_config({"algorithm": "laplacian", "ranks": 4, **settings}))
+    planned = plan(parse_config({"algorithm": "laplacian:strength=1", "ranks": 4, **settings}))
     assert planned.config.algorithm["solver"] == "gradient"
     assert planned.config.stop in ("", "settled=0.01%")
 
 
 def test_a_step_size_means_gradient_steps():
     tasks = tasks_of("numbers")
-    models = fit("laplacian:step_size=0.01", tasks, rounds=2).models
+    models = fit("laplacian:strength=1,step_size=0.01", tasks, rounds=2).models
     first = -0.01 * smooth_part("numbers", "laplacian", 1.0, np.zeros((T, 9)))[1]
     assert np.allclose(models, first - 0.01 * smooth_part("numbers", "laplacian", 1.0, first)[1], rtol=0, atol=1e-14)
 
@@ -259,6 +259,8 @@ def test_a_step_size_means_gradient_steps():
 @pytest.mark.parametrize("method", STRENGTHS)
 def test_more_rounds_than_the_default_stop_takes_change_no_prediction(method):
     tasks, (x, y) = tasks_of("numbers"), rows("numbers")
+    if method == "laplacian":
+        method += ":strength=1"
     run = fit(method, tasks)
     later = fit(method, tasks, rounds=3 * run.states[0].view.round).models
     first, second = (np.vecdot(x, w[:, None, :-1]) + w[:, -1:] for w in (run.models, later))

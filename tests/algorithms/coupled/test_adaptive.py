@@ -132,7 +132,7 @@ def test_tasks_with_their_own_levels_share_their_slopes(screen):
     """Whoever knew the common slopes would have 0.8."""
     tasks, truths = draw_regressions(levels=10)
     assert compare_with_alone(tasks, truths, screen=screen) < 0.87
-    assert compare_with_alone(tasks, truths, algorithm="laplacian", screen=screen, rounds=60) > 1
+    assert compare_with_alone(tasks, truths, algorithm="laplacian:strength=1", screen=screen, rounds=60) > 1
 
 
 def test_unrelated_tasks_lose_nothing_and_a_long_run_keeps_its_gain():
@@ -288,10 +288,10 @@ def plan(**settings):
         ({}, "auto"),
         ({"data": "digits", "partition": "dirichlet"}, "auto"),
         ({"algorithm": "laplacian:strength=1"}, 1),
-        ({"algorithm": "laplacian:solver=gradient"}, 1),
-        ({"screen": "median"}, 1),
-        ({"personalise": False}, 1),
-        ({"topology": "ring"}, 1),
+        ({"algorithm": "laplacian:solver=gradient"}, pytest.approx(0.14, rel=0.5)),
+        ({"screen": "median"}, "auto"),
+        ({"personalise": False}, "auto"),
+        ({"topology": "ring"}, pytest.approx(0.14, rel=0.5)),
         ({"tune": "strength"}, 1),
     ],
     ids=str,
