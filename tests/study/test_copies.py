@@ -62,9 +62,9 @@ def study(setting, values, **options):
 )
 def test_a_copy_is_equal_or_the_table_names_the_setting_that_makes_it_so(screens, fault):
     screens = [screens[0], OWN + screens[1]]
-    is_equal, notes = study("screen", screens, **FAULTS[fault])
+    is_equal, notes = study("screen", screens, **FAULTS[fault], equal_screens=False)
     assert is_equal or "--set equal_screens=true" in notes
-    is_equal, notes = study("screen", screens, **FAULTS[fault], equal_screens=True)
+    is_equal, notes = study("screen", screens, **FAULTS[fault])
     assert is_equal
     assert not any(text in notes for text in (BUDGET, ROWS, TRUST))
 
@@ -84,7 +84,7 @@ def test_a_copy_is_equal_or_the_table_names_the_setting_that_makes_it_so(screens
     ],
 )
 def test_a_table_names_only_the_differences_that_it_has(screens, options, expected):
-    _, notes = study("screen", screens, **options)
+    _, notes = study("screen", screens, **options, equal_screens=False)
     assert [text for text in (BUDGET, ROWS, TRUST) if text in notes] == expected
 
 
@@ -112,10 +112,10 @@ def test_the_step_that_the_note_advises_makes_a_method_equal_to_its_copy():
 
 def test_the_step_that_the_note_advises_makes_the_average_equal_to_its_copy():
     screens = ["average", f"{OWN}weighted_mean"]
-    options = {"data": "produc", "tasks": "0-7", "algorithm": "diffusion"}
+    options = {"data": "produc", "tasks": "0-7", "algorithm": "diffusion", "equal_screens": False}
     is_equal, notes = study("screen", screens, **options)
     assert not is_equal
-    assert study("screen", screens, **options, equal_screens=True)[0]
+    assert study("screen", screens, **options | {"equal_screens": True})[0]
     assert study("screen", screens, **options | {"algorithm": re.search(r"as in --algorithm (\S+)\.", notes)[1]})[0]
 
 

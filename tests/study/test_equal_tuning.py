@@ -66,6 +66,11 @@ def test_the_final_run_is_the_plain_run_with_the_chosen_step_although_a_trial_di
     np.testing.assert_array_equal(get_models(tuned), get_models(plain))
 
 
+def test_a_step_that_diverges_at_one_rank_loses_although_the_others_prefer_it():
+    options = ("--data=exam", "--tasks=0-3", "--algorithm=mine.py:Mine", "--rounds=10", "--tune=step_size=0.1:0.05")
+    assert run(*options).honest[0].searches[0].chosen == "step_size=0.05"
+
+
 def test_a_percentage_is_relative_to_the_default_step():
     tuned = run("--algorithm=fedavg-gossip", "--rounds=3", "--tune=step_size@3")
     search = tuned.honest[0].searches[0]

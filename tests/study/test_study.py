@@ -543,7 +543,7 @@ def test_the_leaderboard_orders_by_places_under_the_worst_attack(tmp_path, monke
     own.write_text(ALONE)
     monkeypatch.setattr(command_of, "SCREENS", leaderboard.Screens(few, (1, 2), board.file))
     for seeds, runs in ((1, "3 runs, 0"), (2, "6 runs, 3")):  # all are compared on the seeds that all have
-        command("leaderboard", f"{own}:Alone", *out, "--seeds", str(seeds))
+        command("leaderboard", f"{own}:Alone", *out, "--seeds", str(seeds), "--resume")
         printed = capsys.readouterr()
         assert f"{runs} of them done" in printed.err
         assert printed.out.split()[-3:] == ["of", "1", "seed."]

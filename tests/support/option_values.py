@@ -150,6 +150,7 @@ VALUES = {
         "--part": ("1/2",),
         "--mpi": ("--tasks 0-1",),
         "--dry-run": FLAG,
+        "--resume": FLAG,
         "--quiet": FLAG,
     },
     "fit": EXPERIMENT
@@ -223,6 +224,7 @@ VALUES = {
         "--out": ("board",),
         "--jobs": ("1",),
         "--seeds": ("1",),
+        "--resume": FLAG,
         "--markdown": FLAG,
         "--table": ("board.csv",),
         "--tasks": FLAG,

@@ -15,7 +15,7 @@ difference of the two losses in that unit.
 With folds, a rank's held-out loss is that of cross-validation on all its training rows; see ``_folds``.
 
 *Among ranks that follow the protocol*, whatever their data, a result is the exact mean of all votes, and is bitwise
-equal on all ranks. One of n ranks moves it by at most 2 VOTE / n.
+equal on all ranks. One of n ranks moves it by at most 2 VOTE / n, unless a step size diverges there.
 
 *With Byzantine ranks* no such mean exists: they can send each neighbour a different vote. So in that case no message
 changes the schedule of the rounds. All ranks try all values, each for the same number of rounds. A result is the median
@@ -47,6 +47,10 @@ _ABSTENTION = 1.0
 """The number that a rank sends to abstain. Like any number beyond ``VOTE``, it does not count as a vote."""
 _CLEAR_GAIN = 0.01
 """The gain in the log loss that a value needs over one nearer to the default, on a path that prefers this."""
+_MAX_GROWTH = 4.0
+"""A step size has diverged at a rank whose training loss has grown by this factor."""
+_VETO = 20.0
+"""The vote against such a step size among ranks that follow the protocol. A bounded vote would sacrifice the rank."""
 _MAX_SQUARED_NORM = 1e20
 """A trial from the initial model stands still before its model exceeds this size, so that the others can follow."""
 _DIVERGED_SQUARED_NORM = 1e12
@@ -161,7 +165,12 @@ class Voted(Tuned):
         if not has_ended:
             return state
         if state.folds is None:
-            state = self._begin_vote(state, *compute_held_out_loss(trial_task, state.x))
+            loss, has_rows = compute_held_out_loss(trial_task, state.x)
+            if self._tries_step_size(state) and trial_task.loss(state.x) > _MAX_GROWTH * abs(
+                trial_task.loss(state.best)
+            ):
+                loss = np.inf
+            state = self._begin_vote(state, loss, has_rows)
             return state if self.trial else self._count_votes(state, view)
         folds = state.folds.advance(inner, trial_task)
         if folds.current < self.folds:
@@ -169,6 +178,10 @@ class Voted(Tuned):
         voting_state = each(self._begin_vote, state._replace(inner=None, folds=None), folds.loss, folds.rows)
         folds = Folds(self.folds - 1, folds.states, folds.final)
         return self._count_votes(voting_state._replace(inner=inner, folds=folds), view)
+
+    def _tries_step_size(self, state: State) -> bool:
+        """Return whether the current trial is one of a step size."""
+        return [label for path in self.paths for label in path.labels][state.stage].startswith("step_size=")
 
     def _start_fold(self, state: State, folds: Folds, view: View) -> State:
         """Start the trial of the current value in the current one of the ``folds``."""
@@ -197,6 +210,8 @@ class Voted(Tuned):
             own_vote = compute_vote(
                 self._rescale_losses(loss, rows), self._rescale_losses(losses[reference], rows), bound
             )
+            if not self.trial and self._tries_step_size(state):
+                own_vote += _VETO * (float(np.isinf(loss)) - float(np.isinf(losses[reference])))
         else:
             own_vote = _ABSTENTION if self.trial else 0.0
         return state._replace(losses=losses, asked=Question.begin(own_vote, has_rows, state.x.dtype), asking=True)
