@@ -176,7 +176,8 @@ def test_a_range_must_rise_and_be_short(text):
     [
         ("test_rmse", (1, 1.05, 2.1), {}, "a 2 broke at 6 6"),
         ("test_rmse", (1, 1.05, 1.09), {}, "a 2 withstood these attacks up to 6 -"),
-        ("test_rmse", (1, 1.05, 1.2), {}, "a 2 broke at 6 -"),  # The seeds confirm it.
+        ("test_rmse", (1, 1.05, 1.2), {}, "a 2 withstood up to 2; harmed at 6 -"),  # The seeds confirm it.
+        ("test_rmse", (1, 1.9, 2.1), {}, "a 2 harmed at 2; broke at 6 6"),
         ("test_rmse", (1, 1.05, 2.1), {"alone": 0}, "a 2 broke at 6"),
         ("test_rmse", (1, None, 1), {}, "a 2 broke at 2 2"),
         ("test_rmse", (None, 1, 1), {}, "a 2 not judged at 2 0"),
@@ -216,6 +217,14 @@ def test_a_verdict_needs_all_attacked_runs(is_stored):
     assert list_verdicts(grid, results) == ["", "withstood", "withstood"]
     results[8:9] = [results[8]._replace(ranks={}, failed=True)] if is_stored else []
     assert list_verdicts(grid, results) == ["", "withstood", "not judged"]
+
+
+def test_a_classifier_is_also_judged_by_its_loss():
+    grid, results = make_sweep(lambda *_: 0.1, metric="test_error")
+    for run in results:
+        for metrics in run.ranks.values():
+            metrics["test_loss"] = 1 + 3 * run.share
+    assert list_verdicts(grid, results) == ["", "harmed", "broke"]
 
 
 def test_one_seed_cannot_confirm_a_small_rise():

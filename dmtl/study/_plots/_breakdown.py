@@ -25,7 +25,7 @@ from dmtl.experiment.plan import plan_for_runner
 from dmtl.formats.studies import GRID_FILE
 from dmtl.places import guard_imports
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT
-from dmtl.results._harm import judge_seeds
+from dmtl.results._harm import is_rise_evident, judge_seeds
 from dmtl.results._metric import WORSE_THAN_ALONE_RATIO
 from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
@@ -55,12 +55,13 @@ _BUDGET = re.compile(r"[:,][bf]=\d+(?=\+|$)|(?<=[:,])[bf]=\d+,")
 _KEY = (
     "Means over all honest ranks. Bars are 95 % intervals over seeds. A line is solid as far as its screen tolerates."
 )
-_WITHSTOOD, _BROKE, _UNCERTAIN, _NO_CREDIT = "withstood", "broke", "uncertain", "no credit"
-_NOT_JUDGED, _NO_ATTACK = "not judged", "no attack acted"
+_VERDICTS = "broke", "harmed", "not judged", "uncertain", "no credit", "withstood", "no attack acted"
+"""Of the verdicts on several attacks, the first in this order counts."""
+_BROKE, _HARMED, _NOT_JUDGED, _UNCERTAIN, _NO_CREDIT, _WITHSTOOD, _NO_ATTACK = _VERDICTS
 _MEANINGS = {
-    _BROKE: "an attack did harm, as a run judges it, compared with the same ranks without attack. That is so if a run "
-    "diverged, the mean error or loss doubled, or one rank's tripled; or if a paired test confirms that the mean rose "
-    "by a tenth.",
+    _HARMED: "an attack did harm, as a run judges it against the same ranks without attack: one rank's error tripled, "
+    "or a paired test confirms that the mean error or log loss rose by a tenth.",
+    _BROKE: "an attack did such harm that a run diverged, or the mean error or log loss doubled.",
     _UNCERTAIN: "the error rose, but rows and seeds are too few to confirm it.",
     _NO_CREDIT: "the method used no honest message or has the error of learning alone: it may have stopped borrowing.",
     _NOT_JUDGED: "a verdict needs all runs of its count, and the same runs with byzantine=0. The error does not show a "
@@ -101,7 +102,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         metric = choose_metric(runs, "test_error" if layout.metric == "accuracy" else layout.metric)[0]
         check_metric(runs, metric, must_be_common=False)
         name = "1 - " * (get_metric_sign(metric) < 0) + name_metric_for_axis(metric)
-        rows = [[", ".join(line_settings) or "screen", "tolerates", "outcome", "loses to alone at"]]
+        rows = [[", ".join(line_settings) or "screen", "tolerates", "outcome", "loses to alone"]]
         for line, line_runs in lines.items():
             counts = _count_attackers(line_runs, runs)
             gap_labels = {settings["byzantine"] for settings in gaps if locate(settings) == (panel, line)}
@@ -143,25 +144,31 @@ def _judge_count(runs: Sequence[Result], references: Mapping[int, Ranks]) -> str
         return _NOT_JUDGED
     if not all(run.ranks for run in runs):
         return _BROKE
-    metric = choose_metric(runs, "")[0]
     seeds_by_threat = defaultdict[str, list[Result]](list)
     for run in runs:
         seeds_by_threat[_name_threat(run)].append(run)
-    verdicts = set()
-    for seeds in seeds_by_threat.values():
-        errors = np.array([_average_errors(run, references[id(run)], metric) for run in seeds]).T
-        level = judge_seeds([judge_harm(run, references[id(run)]) for run in seeds], *errors[:2].tolist())
-        error, unattacked, alone = errors.mean(axis=1)
-        has_no_gain = (
-            alone <= WORSE_THAN_ALONE_RATIO * error and min(error, unattacked) <= WORSE_THAN_ALONE_RATIO * alone
-        )
-        if level != "none":
-            verdicts.add(_BROKE if level == "harmful" else _UNCERTAIN)
-        elif any(extract_errors(run.ranks, "backdoor_success") for run in seeds):
-            verdicts.add(_NOT_JUDGED)
-        elif not all(run.powerless or not run.share for run in seeds):
-            verdicts.add(_NO_CREDIT if has_no_gain or any(map(_has_stopped_borrowing, seeds)) else _WITHSTOOD)
-    return min(verdicts, key=[_BROKE, _NOT_JUDGED, _UNCERTAIN, _NO_CREDIT, _WITHSTOOD].index, default=_NO_ATTACK)
+    return min((_judge_attack(seeds, references) for seeds in seeds_by_threat.values()), key=_VERDICTS.index)
+
+
+def _judge_attack(seeds: Sequence[Result], references: Mapping[int, Ranks]) -> str:
+    """Return the verdict on the seeds of one attack. As in a run, a classifier is also judged by its loss."""
+    metric = choose_metric(seeds, "")[0]
+    metrics = [metric, "test_loss"] if metric in RATES else [metric]
+    samples = np.array([[_average_errors(run, references[id(run)], name) for run in seeds] for name in metrics])
+    seed_levels = [judge_harm(run, references[id(run)]) for run in seeds]
+    levels = {judge_seeds(seed_levels, *sample.T[:2].tolist()) for sample in samples}
+    means = samples.mean(axis=1)
+    if "harmful" in levels:
+        return _BROKE if any(is_rise_evident(error, unattacked) for error, unattacked, _ in means) else _HARMED
+    if "uncertain" in levels:
+        return _UNCERTAIN
+    if any(extract_errors(run.ranks, "backdoor_success") for run in seeds):
+        return _NOT_JUDGED
+    if all(run.powerless or not run.share for run in seeds):
+        return _NO_ATTACK
+    error, unattacked, alone = means[0]
+    has_no_gain = alone <= WORSE_THAN_ALONE_RATIO * error and min(error, unattacked) <= WORSE_THAN_ALONE_RATIO * alone
+    return _NO_CREDIT if has_no_gain or any(map(_has_stopped_borrowing, seeds)) else _WITHSTOOD
 
 
 def _has_stopped_borrowing(run: Result) -> bool:
@@ -171,15 +178,15 @@ def _has_stopped_borrowing(run: Result) -> bool:
 
 
 def _describe_outcome(verdicts: Mapping[int, str]) -> str:
-    """Return how far a line withstood the attacks, the first count at which that is in doubt, and where it broke."""
+    """Return how far a line withstood the attacks, the first count at which that is in doubt, and its worst verdict."""
     counts = sorted(count for count, verdict in verdicts.items() if verdict != _NO_ATTACK)
     other_counts = [count for count in counts if verdicts[count] != _WITHSTOOD]
     if not other_counts:
         return f"withstood these attacks up to {counts[-1]}" if counts else _NO_ATTACK
-    broken_counts = [count for count in counts if verdicts[count] == _BROKE]
-    clauses = [f"{verdicts[count]} at {count}" for count in sorted({other_counts[0], *broken_counts[:1]})]
-    if counts[0] < other_counts[0] and not broken_counts:
-        clauses.insert(0, f"withstood up to {counts[counts.index(other_counts[0]) - 1]}")
+    worst_count = min(other_counts, key=lambda count: _VERDICTS.index(verdicts[count]))
+    clauses = [f"{verdicts[count]} at {count}" for count in sorted({other_counts[0], worst_count})]
+    if counts[0] < other_counts[0] and len(clauses) == 1 and verdicts[worst_count] != _BROKE:
+        clauses.insert(0, f"withstood up to {counts[counts.index(worst_count) - 1]}")
     return "; ".join(clauses)
 
 
@@ -196,7 +203,8 @@ def _list_notes(sweep: Sweep, records: Records, outcomes: set[str], doubts: Sequ
         "tolerates: the Byzantine ranks, anywhere in this graph, whose influence on one round the screen bounds. An "
         "open budget follows the count, and the largest is taken.",
         *(f"{verdict}: {meaning}" for verdict, meaning in _MEANINGS.items() if verdict in outcomes),
-        *["loses to alone: its mean is higher, whether or not by chance."] * _has_baseline(records),
+        *["loses to alone: the first count at which its mean is higher, whether or not by chance."]
+        * _has_baseline(records),
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
         *[f"Runs that have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
