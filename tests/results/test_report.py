@@ -42,7 +42,7 @@ def report(*arguments: str) -> Done:
 def runs(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     """A local baseline and an attacked run."""
     folder = tmp_path_factory.mktemp("runs")
-    screen = (*ATTACK, "--screen", "self-centred-clipping:b=1")
+    screen = (*ATTACK, "--algorithm", "diffusion", "--screen", "self-centred-clipping:b=1")
     with pytest.MonkeyPatch.context() as patch:
         patch.delitem(sys.modules, "mpi4py.MPI", raising=False)  # another test of this process may have loaded it
         for name, options in (("baseline", ("--algorithm", "local")), ("attacked", screen)):
@@ -231,7 +231,7 @@ def test_a_curve_ends_at_the_error_of_the_table(runs, tmp_path):
 
 
 def test_a_page_names_its_data_and_graph_and_draws_the_errors_of_its_table(tmp_path):
-    options = ("--data", "digits", "--ranks", "3", "--rounds", "2", "--name", "short")
+    options = ("--data", "digits", "--ranks", "3", "--topology", "ring", "--rounds", "2", "--name", "short")
     assert dmtl("run", *options, "--out", str(tmp_path)).code == 0
     runs = [command.read_run(tmp_path)]
     summaries, _ = command.compare_runs(runs)
