@@ -10,6 +10,7 @@ nearby minimiser if there are several. The second has no stopping criterion, and
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Mapping
 from contextlib import suppress
@@ -53,24 +54,25 @@ class Arrival(NamedTuple):
     """Whether the repetition differs from the losses that another release stored."""
 
 
-def load_arrival(study: Path, key: str) -> Arrival | None:
+def load_arrival(study: Path, run: Result) -> Arrival | None:
     """Return the arrival that a report has stored for a run, or None if it is missing or damaged."""
     try:
-        return msgspec.convert(json.loads(read_text(_locate_arrival(study, key), 2**10)), Arrival)
+        return msgspec.convert(json.loads(read_text(_locate_arrival(study, run), 2**10)), Arrival)
     except (OSError, ValueError):
         return None
 
 
-def store_arrival(arrival: Arrival, study: Path, key: str) -> None:
+def store_arrival(arrival: Arrival, study: Path, run: Result) -> None:
     """Store the arrival of a run beside its curves, if the folder can be written."""
-    path = _locate_arrival(study, key)
+    path = _locate_arrival(study, run)
     if not path.parent.is_symlink():
         with suppress(ResultsError), translate_write_errors(study), open_atomically(path) as file:
             file.write(json.dumps(arrival).encode())
 
 
-def _locate_arrival(study: Path, key: str) -> Path:
-    return study / CURVES_FOLDER / Path(f"{key}.arrival").name
+def _locate_arrival(study: Path, run: Result) -> Path:
+    """Return a file that is named after a run's results too, since edited code computes them again under one key."""
+    return study / CURVES_FOLDER / f"{hashlib.sha256(repr((run.key, run.ranks)).encode()).hexdigest()}.arrival"
 
 
 class _ApproachEndedError(Exception):

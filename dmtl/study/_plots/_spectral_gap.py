@@ -93,9 +93,7 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
     is_other = is_other_release(sweep.grid.release)
     guard = guard_imports(partial(admit_stored_code, settings_file=folder / GRID_FILE)) if folder else nullcontext()
     home = None if is_other else folder
-    arrivals = {
-        result.key: arrival for result in sweep.included if home and (arrival := load_arrival(home, result.key))
-    }
+    arrivals = {result.key: arrival for result in sweep.included if home and (arrival := load_arrival(home, result))}
     results: Iterator[Any] = iter(sweep.included)
     results = show_progress(results, len(sweep.included), quiet=all(run.key in arrivals for run in sweep.included))
     with guard, np.errstate(all="ignore"):
@@ -111,7 +109,7 @@ def _measure_points(sweep: Sweep) -> tuple[dict[tuple[str, str], list[Arrival]],
                     settings = locate_files(sweep.grid.settings[result.key], folder)
                     arrivals[result.key] = measure_arrival(settings, result, is_other)
                     if home:
-                        store_arrival(arrivals[result.key], home, result.key)
+                        store_arrival(arrivals[result.key], home, result)
                 points[key].append(arrivals[result.key])
             except ConsentError:
                 raise
