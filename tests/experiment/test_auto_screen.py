@@ -43,7 +43,7 @@ def plan(**settings):
         ({"algorithm": "diffusion:0.1", "task": "mlp"}, "step-clipping", 0),
         ({"data": "exam", "tasks": "44-49"}, "median", 0),  # One of these schools has two pupils.
         ({"partition": "iid", "topology": "ring"}, "step-clipping", 0),
-        ({"partition": "iid", "algorithm": "laplacian"}, "median", 0),
+        ({"partition": "iid", "algorithm": "laplacian:strength=1"}, "median", 0),
         ({"partition": "iid", "topology": "star"}, "gate-cap-anchor", 0.3),
         ({"algorithm": "fedem", "personalise": None}, "anchored-median", 0),
         ({"algorithm": "pdmm", "personalise": None}, "anchored-median", 0),

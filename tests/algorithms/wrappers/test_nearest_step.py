@@ -42,7 +42,8 @@ def test_the_screen_is_the_median_with_a_tie_to_the_first_vector():
 
 @pytest.mark.parametrize("screen", ["auto", "median"])
 def test_only_the_anchored_median_starts_at_the_model_of_learning_alone(screen):
-    settings = CLUSTERS | {"algorithm": "laplacian", "screen": screen, "personalise": True}
+    settings = CLUSTERS | {"screen": screen, "personalise": True}
+    settings["algorithm"] = "laplacian" if screen == "auto" else "laplacian:strength=1"
     node = dmtl.plan(dmtl.load(settings)).node(0)
     expected = fit_baseline_models([node.task])[0] if screen == "auto" else np.zeros(node.task.dim)
     np.testing.assert_array_equal(node.start().x, expected)

@@ -220,7 +220,7 @@ def test_the_rounds_keep_their_bits_and_the_method_its_error(method):
         {"algorithm": "pdmm", "rounds": 200},
         {"algorithm": "dadmm:cap=0.1", "rounds": 60},
         {"algorithm": "nids"},
-        {},
+        {"algorithm": "laplacian:strength=1"},
         {"tune": "strength=0.5:1"},
     ],
 )

@@ -31,7 +31,7 @@ def run(**more):
     "algorithm",
     [
         "diffusion",
-        "laplacian",
+        "laplacian:strength=1",
         "trace-norm",
         "network-lasso",
         "pairwise-gossip",
