@@ -23,7 +23,8 @@ from tests.support.runs import final
 from tests.support.waiting import wait_until
 
 ENDLESS = 10_000_000
-DATA = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4")
+DIFFUSION = ("--algorithm", "diffusion", "--topology", "ring")
+DATA = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4", *DIFFUSION)
 
 
 def events(folder: Path, rank: int) -> list[dict[str, Any]]:

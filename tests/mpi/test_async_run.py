@@ -17,7 +17,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
-ASYNC = (*DATA, "--task", "least-squares:l2=0.1", "--topology", "ring", "--transport", "async")
+ASYNC = (*DATA, "--task", "least-squares:l2=0.1", "--transport", "async")
 BAD = ("--link", "jitter=0.01,drop=0.1", "--pace", "0.0005")
 """Messages are up to 20 rounds late and a tenth of them is lost."""
 

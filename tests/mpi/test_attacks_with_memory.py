@@ -17,7 +17,7 @@ WATCHED = "--screen step-clipping:tolerance=0.3 --loss mlp:hidden=8,batch=4 --lr
 )
 def test_a_resumed_job_gives_the_models_of_one_process(shared_job, tmp_path, attack):
     options = "run --data synthetic:rows=20,features=3 --ranks 4 --topology complete --byzantine 2 --link drop=0.2"
-    command = [*options.split(), "--attack", *attack.split()]
+    command = [*options.split(), "--algorithm", "diffusion", "--attack", *attack.split()]
     dmtl(*command, "--rounds", "8", "--out", str(tmp_path / "one"))
     shared_job(4, *command, "--rounds", "4", "--out", str(tmp_path / "mpi"))
     shared_job(4, "run", "--resume", str(tmp_path / "mpi"), "--rounds", "8", "--trust-code")

@@ -68,8 +68,9 @@ def test_a_rank_sends_all_others_little_more_than_its_means_and_variances(twin, 
     """Beside false scales an honest twin agrees on a scale of its own, since its attackers report their true one."""
     monkeypatch.setenv("SENT", str(tmp_path))
     features = 20
-    options = f"--data synthetic:rows=30,features={features} --standardise common --algorithm laplacian --rounds 2"
+    options = f"--data synthetic:rows=30,features={features} --standardise common --rounds 2"
     attack = f"--topology complete --byzantine 1 --screen auto --set twin={twin} --set truthful_scales=false"
+    options += " --algorithm laplacian:strength=1"
     done = mpirun(4, "-c", COUNTING, "run", *options.split(), *attack.split(), "--out", str(tmp_path / "run"))
     assert done.returncode == 0, done.stderr
     calls = [line.split() for line in (tmp_path / "sent-3").read_text().splitlines()]

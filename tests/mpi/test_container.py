@@ -13,12 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.mpi.jobs import DATA
 from tests.mpi.slurm_cluster import ended, missing, sbatch, slurm_cluster
 from tests.support.runs import final
 
 ROOT = Path(__file__).parent.parent.parent
 BIN = Path(sys.prefix, "bin")
-RUN = ("run", "--data", "synthetic:rows=20,features=4", "--rounds", "3000", "--checkpoint-every", "50")
+RUN = (*DATA[2:], "--rounds", "3000", "--checkpoint-every", "50")
 
 
 def lacking() -> str:

@@ -37,7 +37,7 @@ def test_survivors_end_bit_for_bit_as_if_the_dead_had_fallen_silent(mpirun, ulfm
 @pytest.mark.parametrize("victim", [1, *(pytest.param(rank, marks=pytest.mark.slow) for rank in (0, 4))])
 def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm, gate, tmp_path, victim):
     gate.close(900)
-    flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50", "--checkpoint-every", "5")
+    flags = ("--algorithm", "laplacian:strength=1", "--rounds", "1000", "--eval-every", "50", "--checkpoint-every", "5")
     process = mpirun(5, *DATA, *flags, "--out", str(tmp_path / "out"), launcher=ulfm, wait=False)
     wait_for_round(process, tmp_path / "out", [victim], 50 * (victim + 1))
     send(tmp_path / "out", signal.SIGKILL, victim)
@@ -54,7 +54,7 @@ def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm
 def test_a_rank_that_alone_gets_a_signal_saves_its_state_and_leaves(mpirun, ulfm, gate, tmp_path):
     gate.close(900)
     out = tmp_path / "out"
-    flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50")
+    flags = ("--algorithm", "laplacian:strength=1", "--rounds", "1000", "--eval-every", "50")
     process = mpirun(4, *DATA, *flags, "--out", str(out), launcher=ulfm, wait=False)
     wait_for_round(process, out, [2], 100)
     send(out, signal.SIGTERM, 2)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import dmtl
-from tests.support.runs import final
+from tests.support.runs import check_equal, final
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
@@ -33,3 +33,11 @@ def test_processes_with_unequal_numbers_of_tasks_reach_the_models_of_one_process
         assert (
             final(tmp_path / "job", rank)["model.x"].tobytes() == final(tmp_path / "alone", rank)["model.x"].tobytes()
         )
+
+
+def test_the_shortest_attacked_command_has_the_bits_of_the_simulator(shared_job, tmp_path):
+    run = ("run", "--ranks", "4", "--byzantine", "1", "--out")
+    job, alone = shared_job(4, *run, str(tmp_path / "job")), dmtl(*run, str(tmp_path / "alone"))
+    assert "method empirical-bayes" in job.stderr
+    assert job.stderr.splitlines()[0] == alone.stderr.splitlines()[0]
+    check_equal(tmp_path / "job", tmp_path / "alone", 4)

@@ -21,7 +21,8 @@ pytestmark = pytest.mark.mpi
 
 RUN = ("-m", "dmtl", "run")
 AUTO = ["--algorithm", "auto", "--attack", "forge"]
-FLIPPED = [*SMALL, *GOSSIP, "--ranks", "12", "--byzantine", "1,", "--attack", "sign-flip", "--rounds", "40"]
+FIXED = ["--algorithm", "laplacian:strength=1", "--topology", "ring"]
+FLIPPED = [*SMALL, *GOSSIP, *FIXED, "--ranks", "12", "--byzantine", "1,", "--attack", "sign-flip", "--rounds", "40"]
 
 
 def test_fewer_mpi_ranks_than_tasks_share_them_with_the_bits_of_one_process(shared_job, tmp_path):
@@ -33,7 +34,7 @@ def test_fewer_mpi_ranks_than_tasks_share_them_with_the_bits_of_one_process(shar
 
 
 def test_processes_generate_only_their_tasks_and_send_only_their_borders(shared_job, tmp_path):
-    given = ["-q", "--data", "synthetic:tasks=90", "--topology", "barabasi-albert:m=2", "--algorithm", "laplacian"]
+    given = ["-q", "--data", "synthetic:tasks=90", *FIXED, "--topology", "barabasi-albert:m=2"]
     shared_job(3, "run", *given, "--rounds", "2", "--trace", "--out", str(tmp_path / "three"))
     starts = [events(tmp_path / "three", rank)[0] for rank in range(90)]
     models = sum(len({starts[target]["pid"] for target in start["targets"]} - {start["pid"]}) for start in starts)
@@ -49,7 +50,7 @@ def test_processes_generate_only_their_tasks_and_send_only_their_borders(shared_
 
 def test_the_times_of_all_phases_fill_the_run_without_overlap(shared_job, tmp_path):
     given = ["-q", "--data", "exam", "--tasks", "0-4", "--rounds", "30", "--topology", "complete", "--screen", "median"]
-    shared_job(3, "run", *given, "--force", "--timeline", "--out", str(tmp_path))
+    shared_job(3, "run", *given, "--algorithm", "diffusion", "--force", "--timeline", "--out", str(tmp_path))
     assert dmtl("timeline", str(tmp_path)).stdout.count(" wait ") == 1  # "waited for rank" depends on the load
     events = json.loads((tmp_path / "timeline.json").read_text())["traceEvents"]
     for rank in range(5):
@@ -113,7 +114,8 @@ def test_the_twin_sends_everything_before_the_run_waits(ranks, shared_job, tmp_p
 
 @pytest.mark.parametrize("features", [4, 9000], ids=["short", "long"])
 def test_a_twin_that_fails_in_one_process_leaves_the_job_as_it_is(features, mpirun, tmp_path):
-    options = [*SMALL, *FRAGILE, "--data", f"synthetic:rows=10,features={features}", "--ranks", "4", "--patience", "0"]
+    options = [*SMALL, *FRAGILE, *FIXED, "--data", f"synthetic:rows=10,features={features}"]
+    options += ["--ranks", "4", "--patience", "0"]
     done = mpirun(4, *RUN, *options, "--out", str(tmp_path / "job"))
     assert (done.returncode, done.stderr.count("failed: a neighbour is unexpected")) == (0, 1), done.stderr
     assert dmtl("run", *options, "--no-twin", "--out", str(tmp_path / "one")).code == 0

@@ -17,7 +17,7 @@ import pytest
 from dmtl.runtime.links._news import MAX_STEPS
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, PLACES, across
-from tests.mpi.jobs import events, has_event, wait_for_round
+from tests.mpi.jobs import DATA, events, has_event, wait_for_round
 from tests.support.runs import final
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.mpi
 
 HOSTS = sorted(ADDRESSES)
 RANKS = range(6)
-COMMON = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4", "--eval-every", "1", "--quiet")
+COMMON = (*DATA, "--eval-every", "1", "--quiet")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -78,7 +78,7 @@ def test_asynchronous_ranks_on_the_named_interface_use_each_message_a_few_times(
 def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_is_named_once(mpirun, gate, tmp_path):
     gate.close(500)
     rounds, victims = 600, [2, 3]
-    flags = (*COMMON, "--rounds", str(rounds), "--topology", "ring", "--out", str(tmp_path))
+    flags = (*COMMON, "--rounds", str(rounds), "--out", str(tmp_path))
     job = mpirun(6, *flags, launcher=("--with-ft", "ulfm", *PLACES), before=across(delay=0.001), wait=False)
     try:
         wait_for_round(job, tmp_path, RANKS, 20)

@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 
 from dmtl.results.files import read_events, read_rank_logs
+from tests.mpi.jobs import DATA
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
 
 WORKER = str(Path(__file__).with_name("worker_task.py"))
-SMALL = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4", "--rounds", "20")
+SMALL = (*DATA, "--rounds", "20")
 
 
 @pytest.mark.parametrize(

@@ -13,12 +13,13 @@ import pytest
 
 from dmtl import load
 from dmtl.core.errors import ConfigError
+from tests.mpi.jobs import DIFFUSION
 from tests.support.commands import Done, dmtl
 from tests.support.runs import check_equal
 
 pytestmark = pytest.mark.mpi
 
-RUN = ("run", "--data", "synthetic:rows=20,features=3,clusters=1", "--ranks", "9", "--rounds", "6")
+RUN = ("run", "--data", "synthetic:rows=20,features=3,clusters=1", "--ranks", "9", "--rounds", "6", *DIFFUSION)
 RESUME = ("run", "--resume", "run", "--rounds", "8")
 TABLE = ("--data", "rows.csv", "--target", "y", "--task", "site")
 COPY = "copy the files of all hosts into one folder"
@@ -191,7 +192,7 @@ def test_hosts_of_two_equal_jobs_do_not_resume_together(job):
 
 
 def test_the_report_on_a_part_of_a_study_counts_the_missing_runs(job):
-    study = ("study", *RUN[1:], "--over", "algorithm=local,diffusion", "--seeds", "3", "--jobs", "1", "--out", "run")
+    study = ("study", *RUN[1:7], "--over", "algorithm=local,diffusion", "--seeds", "3", "--jobs", "1", "--out", "run")
     assert COPY in job("abc", *study).stderr
     assert "lacks 4 of the study's 6 runs" in dmtl("report", "a/run").stderr
     whole = dmtl("report", str(merge()))

@@ -33,7 +33,7 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
     """On a ring of six, at ranks 0 and 3, so that each honest rank has one of them as a neighbour."""
     settings = {
         "data": "synthetic:rows=20,features=4",
-        "algorithm": "laplacian",
+        "algorithm": "laplacian:strength=1",
         "topology": "ring",
         "rounds": 300,
         "patience": 1,

@@ -33,7 +33,8 @@ def test_ranks_have_the_bits_of_the_simulator(shared_job, tmp_path):
 
 
 def test_asynchronous_ranks_personalise_at_their_time_limit(shared_job, tmp_path):
-    shared_job(3, *RUN, "--transport=async", "--seconds=1", "--rounds=1000000", f"--out={tmp_path}")
+    flags = ("--algorithm=diffusion", "--transport=async")
+    shared_job(3, *RUN, *flags, "--seconds=1", "--rounds=1000000", f"--out={tmp_path}")
     assert all(final(tmp_path, rank)["model.is_finished"] for rank in range(3))
 
 

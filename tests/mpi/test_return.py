@@ -42,7 +42,7 @@ def kill_and_join(process: subprocess.Popen[str], gate: Gate, out: Path, victim:
     "flags",
     [
         ("--algorithm", "diffusion", "--checkpoint-every", "30"),
-        pytest.param(("--algorithm", "laplacian"), marks=pytest.mark.slow),
+        pytest.param(("--algorithm", "laplacian:strength=1"), marks=pytest.mark.slow),
     ],
     ids=["from its checkpoint", "from its neighbours' models"],
 )
@@ -101,7 +101,7 @@ def test_a_rank_of_an_mpi_job_that_was_cut_off_still_writes_its_model_and_the_ex
     """It ends long after the others, whose exit code would make mpirun kill it."""
     gate.close(100)
     out = tmp_path / "out"
-    flags = ("--algorithm", "laplacian", "--topology", "complete", "--patience", "3", "--out", str(out))
+    flags = ("--algorithm", "laplacian:strength=1", "--topology", "complete", "--patience", "3", "--out", str(out))
     process = mpirun(3, *DATA, *RUN, "--pace", "0.002", *flags, launcher=ulfm, wait=False)
     wait_for_round(process, out, range(3), 10)
     send(out, signal.SIGSTOP, 2)

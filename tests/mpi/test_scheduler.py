@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.mpi.jobs import check_as_if_never_stopped, has_event
+from tests.mpi.jobs import DIFFUSION, check_as_if_never_stopped, has_event
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
@@ -59,7 +59,7 @@ main()
 
 def test_a_rank_does_not_blame_its_neighbour_for_its_own_suspension(mpirun, tmp_path):
     out = tmp_path / "out"
-    done = mpirun(2, "-c", SUSPENDED, "run", "--topology", "complete", "--rounds", "5", "--out", str(out))
+    done = mpirun(2, "-c", SUSPENDED, "run", *DIFFUSION, "--rounds", "5", "--out", str(out))
     assert done.returncode == 0, done.stderr
     assert not has_event(out, 0, "lost")
     check_as_if_never_stopped(out)
@@ -69,7 +69,7 @@ def test_a_rank_does_not_blame_its_neighbour_for_its_own_suspension(mpirun, tmp_
 def test_ranks_take_leave_of_their_neighbours_only(mpirun, request, tmp_path, is_tolerant):
     """One round is too few for a rank to know from its neighbours that all ranks of the ring have begun."""
     flags = request.getfixturevalue("ulfm") if is_tolerant else ()
-    done = mpirun(4, "-c", COUNTING, "run", "--rounds", "1", "--out", str(tmp_path / "out"), launcher=flags)
+    done = mpirun(4, "-c", COUNTING, "run", *DIFFUSION, "--rounds", "1", "--out", str(tmp_path / "out"), launcher=flags)
     assert done.returncode == 0, done.stderr
     for rank in range(4):
         told = json.loads((tmp_path / "out" / f"told-{rank}.json").read_text())

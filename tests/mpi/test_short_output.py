@@ -7,7 +7,7 @@ import pytest
 from tests.support.commands import dmtl
 
 SCHOOLS = "--data exam --tasks 0-9 --ranks 10 --test 0.8 --topology random-regular:d=6 --byzantine 20%"
-CUT_RING = "--data exam --tasks 0-9 --ranks 10 --test 0.8 --byzantine 20%"
+CUT_RING = "--data exam --tasks 0-9 --ranks 10 --test 0.8 --topology ring --byzantine 20%"
 RUNS = [
     f"{SCHOOLS} --algorithm auto --attack forge",
     f"{SCHOOLS} --algorithm laplacian:strength=auto --screen median",
@@ -16,8 +16,8 @@ RUNS = [
     f"{SCHOOLS} --algorithm dmtc --stream 2",
     "--ranks 8 --topology erdos-renyi:p=0.6 --byzantine 1 --attack alie --screen trimmed-mean --rounds 100",
     "--data digits --ranks 4 --topology complete --loss mlp --algorithm auto --byzantine 1 --rounds 6",
-    "--data digits --ranks 4 --loss mlp --algorithm auto --byzantine 1 --attack label-flip --rounds 6",
-    "--ranks 5 --byzantine 0,2 --screen median --rounds 200",
+    "--data digits --ranks 4 --topology ring --loss mlp --algorithm auto --byzantine 1 --attack label-flip --rounds 6",
+    "--ranks 5 --topology ring --byzantine 0,2 --screen median --rounds 200",
     "--ranks 7 --topology torus --byzantine 2 --algorithm auto",
     f"{CUT_RING} --rounds 30",
     f"{CUT_RING} --algorithm auto",
@@ -27,7 +27,7 @@ RUNS = [
     f"{CUT_RING} --algorithm primal-dual --screen auto --rounds 30",
     f"{CUT_RING} --screen trimmed-mean --rounds 30",
     "--ranks 16 --topology grid --byzantine 3 --algorithm network-lasso --attack alie --rounds 50",
-    "--ranks 10 --byzantine 2 --algorithm resilient-mtl --stream 1",
+    "--ranks 10 --topology ring --byzantine 2 --algorithm resilient-mtl --stream 1",
 ]
 
 
@@ -48,8 +48,8 @@ def test_an_attacked_run_is_brief(options, shared_job, tmp_path):
 
 
 def test_a_rank_that_an_attacker_outvotes_does_not_blame_other_tasks(tmp_path):
-    options = "--data digits --ranks 4 --loss mlp --algorithm auto --byzantine 1 --attack label-flip --rounds 6"
-    done = dmtl("run", *options.split(), "--no-twin", "--out", str(tmp_path))
+    options = "--data digits --ranks 4 --topology ring --loss mlp --algorithm auto --byzantine 1 --attack label-flip"
+    done = dmtl("run", *options.split(), "--rounds", "6", "--no-twin", "--out", str(tmp_path))
     assert "; 2 stayed alone\n" in done.stdout + done.stderr
 
 
@@ -70,7 +70,7 @@ def test_a_cut_keeps_the_warning_of_the_guarantee_and_leaves_its_details_to_chec
 
 
 def test_a_cut_does_not_hide_that_the_screen_fails_at_a_connected_rank(tmp_path):
-    options = "--ranks 8 --byzantine 0,2 --screen trimmed-mean:b=0 --rounds 3"
+    options = "--ranks 8 --algorithm diffusion --topology ring --byzantine 0,2 --screen trimmed-mean:b=0 --rounds 3"
     assert "and rank 3 has 1." in dmtl("run", *options.split(), "--out", str(tmp_path)).stderr
 
 
@@ -85,7 +85,7 @@ def test_check_explains_the_guarantee_of_a_method_that_screens_by_itself(attacke
 
 
 def test_advice_on_the_graph_does_not_displace_that_on_an_unprotected_neural_network(tmp_path):
-    options = "--data digits --ranks 5 --loss mlp --screen median --byzantine 0,2 --no-twin --rounds 3"
+    options = "--data digits --ranks 5 --topology ring --loss mlp --screen median --byzantine 0,2 --no-twin --rounds 3"
     done = dmtl("run", "--algorithm", "laplacian:step_size=0.1", *options.split(), "--out", str(tmp_path))
     text = " ".join((done.stdout + done.stderr).split())
     assert "try --algorithm auto" in text

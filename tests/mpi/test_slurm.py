@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.mpi, pytest.mark.slow, pytest.mark.skipif(bool(REASON)
 
 ROOT = Path(__file__).parent.parent.parent
 BIN = Path(sys.prefix, "bin")
-DATA = ("--data", "synthetic:rows=20,features=4")
+DATA = ("--data", "synthetic:rows=20,features=4", "--algorithm", "diffusion", "--topology", "ring")
 LONG = (*DATA, "--rounds", "2000", "--eval-every", "100")
 
 
@@ -265,7 +265,7 @@ def test_an_array_of_jobs_with_several_ranks_on_each_core_shares_a_study(cluster
     assert [line.rpartition(",")[0] for line in tables[0]] == [line.rpartition(",")[0] for line in tables[1]]
 
 
-@pytest.mark.parametrize("work", [("run", *DATA), ("study", "--over", "algorithm=local,diffusion", *DATA)])
+@pytest.mark.parametrize("work", [("run", *DATA), ("study", "--over", "algorithm=local,diffusion", *DATA[:2])])
 def test_slurm_reads_in_a_script_for_pbs_what_it_reads_in_its_own(cluster, tmp_path, work):
     size = ("--nodes", "2", "--ranks", "2", "--cores", "2", "--memory", "500M", "--time", "10", "--job-name", "ring")
     array = ("--array", "2") if work[0] == "study" else ()

@@ -24,7 +24,14 @@ from dmtl.runtime.mpi.world import start_mpi
 from dmtl.runtime.simulated import run_nodes
 
 ROUNDS = 8
-BASE = {"data": "synthetic:rows=20,features=5", "topology": "complete", "seed": 3, "rounds": ROUNDS, "force": True}
+BASE = {
+    "data": "synthetic:rows=20,features=5",
+    "algorithm": "diffusion",
+    "topology": "complete",
+    "seed": 3,
+    "rounds": ROUNDS,
+    "force": True,
+}
 LONG = {
     "data": "synthetic:rows=20,features=5,classes=2",
     "task": "mlp:hidden=1500,batch=5",

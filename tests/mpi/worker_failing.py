@@ -48,5 +48,6 @@ if detect_launcher().rank == int(rank):
 if policy == "early":
     shutdown.finalize = report_finalize
 flags = [] if policy in ("early", "late") else ["--on-failure", policy]
+flags += ["--algorithm", "diffusion", "--topology", "ring"]
 sys.argv = ["dmtl", "run", "--data", "synthetic:rows=20,features=4", "--rounds", "100", "--out", out, *flags]
 main()
