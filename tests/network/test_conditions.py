@@ -19,10 +19,11 @@ from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.local.simulated_async import simulate_async
 from dmtl.runtime.simulated import run_nodes
-from tests.support.runs import unpacked
+from tests.support.runs import final, unpacked
 
 DATA = ("--data", "synthetic:rows=20,features=4", "--ranks", "6", "--rounds", "30")
-BASE = {"data": "synthetic:rows=20,features=4", "ranks": 6, "rounds": 30}
+DATA += ("--algorithm", "diffusion", "--topology", "ring")
+BASE = {"data": "synthetic:rows=20,features=4", "ranks": 6, "rounds": 30, "algorithm": "diffusion", "topology": "ring"}
 FRESH = [name for name in list_component_names("algorithm") if Needs.FRESH in find_component("algorithm", name)().needs]
 FLAGS = {
     "lossy": ("--link", "drop=0.2"),
@@ -50,8 +51,7 @@ def read(path: Path) -> list[dict]:
 
 
 def models(out: Path) -> np.ndarray:
-    paths = sorted(unpacked(out).glob("rank-????.npz"))
-    return np.array([np.load(path)["model.x"] for path in paths])
+    return np.array([final(out, rank)["model.x"] for rank in range(6)])
 
 
 def report(*arguments: str) -> dict:
