@@ -6,23 +6,24 @@ from dataclasses import dataclass
 from typing import Any
 
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._received import Rushing, count_colluders, list_honest_targets, mark_honest_sources
-from dmtl.core.types import Block, Inbox, Task, View
+from dmtl.attacks._received import count_colluders, list_honest_targets, mark_honest_sources
+from dmtl.attacks.omniscient import Knowledge, Omniscient
+from dmtl.core.types import Block, Inbox, View
 
 __all__ = ["Dissensus"]
 
 
 @dataclass(frozen=True, slots=True)
-class Dissensus(Rushing):
+class Dissensus(Omniscient):
     """Dissensus: cancel or reverse the pull of each target's honest neighbours, so that ranks never agree.
 
     z_i = x_i - eps sum_{j in H_i} w_ij (x_j - x_i) / sum_{Byzantine j} w_ij, H_i the honest neighbours of target i;
-    eps = 1 cancels their pull, more reverses it. It knows its honest neighbours' messages of this round; every target
-    gets another message.
-    Differences from the paper: the paper's attacker knows row i of the weights and all of H_i. This one takes the
-    weights as equal, its own honest neighbours in place of H_i, and the colluders in its own neighbourhood, itself
-    included, in place of those around i. Colluders, and targets whose message it does not receive, get its honest
-    message.
+    eps = 1 cancels their pull, more reverses it. It knows the weights of each target and all that the target receives
+    in this round, on any graph; every target gets another message.
+    Differences from the paper: a method that seals its model, or sends each neighbour another message, has no such
+    average. There, and inside 'dual', an attacker takes the weights as equal, its own honest neighbours in place of
+    H_i, and the colluders in its own neighbourhood, itself included, in place of those around i. Colluders get its
+    honest message. Compression does not round the false message.
 
     He, Karimireddy and Jaggi, "Byzantine-robust decentralized learning via ClippedGossip", arXiv:2202.01545, 2022.
     """
@@ -33,9 +34,10 @@ class Dissensus(Rushing):
     def __post_init__(self) -> None:
         check_factor("dissensus", "eps", self.eps)
 
-    def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
+    def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
+        """Return the messages from the attacker's own inbox. In a run, ``_cancelling`` completes them."""
         malicious, messages = outbox.copy(), inbox.messages[mark_honest_sources(inbox, view)]
         for row, index in list_honest_targets(inbox, view):
             x = messages[index]
             malicious[row] = x - self.eps / count_colluders(view) * (messages - x).sum(axis=0)
-        return malicious, ()
+        return malicious

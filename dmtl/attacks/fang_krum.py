@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.attacks._deviations import Deviations
-from dmtl.attacks._received import Rushing, copy_honest_messages, count_colluders, list_honest_targets
+from dmtl.attacks._received import Rushing, copy_honest_spread, count_colluders, list_honest_targets
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 
@@ -34,7 +34,7 @@ class FangKrum(Rushing):
     since Krum selects nothing near the vector of an outlying target. The honest vectors are those that the attacker
     receives, x_i among them, and b counts the colluders in its neighbourhood, itself included. Where b copies are
     selected at any distance, lambda is the bound; if z is never selected, z = mu. Colluders, and targets whose message
-    it does not receive, get its honest message.
+    it does not receive, get its honest message. If it receives only one honest vector, its own counts too.
 
     Fang, Cao, Jia and Gong, "Local model poisoning attacks to Byzantine-robust federated learning", USENIX Security
     2020.
@@ -50,7 +50,7 @@ class FangKrum(Rushing):
             )
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_spread(outbox, inbox, view)
         b = count_colluders(view) if self.b is None else self.b
         targets = list_honest_targets(inbox, view)
         rows, indices = [row for row, _ in targets], [index for _, index in targets]

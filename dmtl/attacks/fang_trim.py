@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.attacks._received import Rushing, copy_honest_messages, list_honest_targets
+from dmtl.attacks._received import Rushing, copy_honest_spread, list_honest_targets
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.types import Block, Inbox, Task, View
@@ -26,8 +26,8 @@ class FangTrim(Rushing):
     trimming allows, and a plain average far more.
     It knows its honest neighbours' messages of this round; every target gets another message.
     Differences from the paper: the paper attacks a server, whose model before and after the round gives s; here s
-    follows from the target's own vector. The honest values are those that the attacker receives. Colluders, and targets
-    whose message it does not receive, get its honest message.
+    follows from the target's own vector. The honest values are those that the attacker receives, and its own if that is
+    only one. Colluders, and targets whose message it does not receive, get its honest message.
 
     Fang, Cao, Jia and Gong, "Local model poisoning attacks to Byzantine-robust federated learning", USENIX Security
     2020.
@@ -41,7 +41,7 @@ class FangTrim(Rushing):
             raise ConfigError(f"'fang-trim' has factor={self.factor}. factor is finite and at least 1.")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_spread(outbox, inbox, view)
         if not len(messages):
             return malicious, ()
         share = view.rng(Purpose.ATTACK).random(outbox.shape[1:])

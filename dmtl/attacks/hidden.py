@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.attacks._checks import check_factor
 from dmtl.attacks._deviations import Deviations, compute_largest_step
-from dmtl.attacks._received import Rushing, copy_honest_messages
+from dmtl.attacks._received import Rushing, copy_honest_spread
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -27,7 +27,8 @@ class Hidden(Rushing):
     It knows its honest neighbours' messages of this round.
     Differences from the paper: g follows from the distances and not from an estimate of the standard deviation. With
     margin = 1 z is as near as two honest vectors to each other; a smaller margin brings it nearer, down to mu itself.
-    The coordinate is drawn once from the seed. Without an honest message received it sends its own.
+    The coordinate is drawn once from the seed. If it receives only one honest message, its own counts too. Without any
+    it sends its own.
 
     El Mhamdi, Guerraoui and Rouault, "The hidden vulnerability of distributed learning in Byzantium", ICML 2018.
     """
@@ -46,7 +47,7 @@ class Hidden(Rushing):
             )
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_spread(outbox, inbox, view)
         direction = np.zeros(outbox.shape[2])
         direction[self._choose_coordinate(len(direction), view)] = 1.0
         for row in range(outbox.shape[1] if len(messages) else 0):

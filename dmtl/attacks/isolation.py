@@ -20,12 +20,11 @@ class Isolation(Omniscient):
     """Isolation: make the weighted average of each target equal to its own vector, so that it learns from no neighbour.
 
     z_i = x_i - sum_{j in H_i} w_ij (x_j - x_i) / sum_{Byzantine j} w_ij, H_i the honest neighbours of target i.
-    It knows the weights of all ranks, the Byzantine ranks, and its honest neighbours' messages of this round; every
-    target gets another message. 'dissensus' with eps=1 does the same without knowing the weights.
-    Differences from the paper: an attacker leaves out the members of H_i whose messages it does not receive, and their
-    pull on the target stays unless other colluders cancel it. It is exact in a complete graph, and wherever the
-    target's honest neighbours are neighbours of its Byzantine ones too. The weights are those of the given graph, also
-    where links change. Colluders, and targets whose message it does not receive, get its honest message.
+    It knows the weights of each target and all that the target receives in this round, on any graph; every target gets
+    another message. It is 'dissensus' with eps=1.
+    Differences from the paper: a method that seals its model, or sends each neighbour another message, has no such
+    average. There, and inside 'dual', an attacker leaves out the members of H_i whose messages it does not receive.
+    Colluders get its honest message. Compression does not round the false message.
 
     Wu, Chen and Ling, "Byzantine-resilient decentralized stochastic optimization with robust aggregation rules", IEEE
     Transactions on Signal Processing 71, 2023.

@@ -10,7 +10,7 @@ import numpy as np
 from dmtl.attacks._checks import check_choice
 from dmtl.attacks._deviations import Deviations, compute_largest_step
 from dmtl.attacks._directions import normalise_vector
-from dmtl.attacks._received import Rushing, copy_honest_messages
+from dmtl.attacks._received import Rushing, copy_honest_spread
 from dmtl.core.types import Block, Inbox, Task, Vec, View
 
 __all__ = ["MinMax", "MinSum"]
@@ -27,8 +27,8 @@ class MinMax(Rushing):
     Each j allows g up to the larger root of a quadratic, and g is the least of these: no search is needed.
     A screen by distances can reject z only together with an honest vector.
     It knows its honest neighbours' messages of this round.
-    Differences from the paper: the honest vectors are those that the attacker receives. If mu or s is 0, z = mu.
-    Without an honest message received it sends its own.
+    Differences from the paper: the honest vectors are those that the attacker receives, and its own if that is only
+    one. If mu or s is 0, z = mu. Without an honest message received it sends its own.
 
     Shejwalkar and Houmansadr, "Manipulating the Byzantine: optimizing model poisoning attacks and defenses for
     federated learning", NDSS 2021.
@@ -41,7 +41,7 @@ class MinMax(Rushing):
         check_choice("min-max", "direction", self.direction, get_args(Direction))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_spread(outbox, inbox, view)
         for row in range(outbox.shape[1] if len(messages) else 0):
             deviations = Deviations.from_vectors(messages[:, row])
             u = _compute_direction(self.direction, deviations)
@@ -58,7 +58,8 @@ class MinSum(Rushing):
     As x_j - mu sum to 0, both sides are h g^2 and h max_j |x_j - mu|^2 plus the same constant: g = max_j |x_j - mu|.
     It knows its honest neighbours' messages of this round.
     Differences from the paper: this closed form replaces a search, and the honest vectors are those that the attacker
-    receives. If mu or s is 0, z = mu. Without an honest message received it sends its own.
+    receives, and its own if that is only one. If mu or s is 0, z = mu. Without an honest message received it sends its
+    own.
 
     Shejwalkar and Houmansadr, "Manipulating the Byzantine: optimizing model poisoning attacks and defenses for
     federated learning", NDSS 2021.
@@ -71,7 +72,7 @@ class MinSum(Rushing):
         check_choice("min-sum", "direction", self.direction, get_args(Direction))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), copy_honest_spread(outbox, inbox, view)
         for row in range(outbox.shape[1] if len(messages) else 0):
             deviations = Deviations.from_vectors(messages[:, row])
             malicious[:, row] = deviations.mean + np.sqrt(deviations.squares.max()) * _compute_direction(

@@ -354,7 +354,10 @@ def test_the_krum_attack_goes_as_far_as_krum_selects_it(h, b):
 def test_the_krum_attack_counts_colluders_and_stays_finite_with_few_honest_messages():
     honest = messages()
     np.testing.assert_array_equal(attacked(FangKrum(), honest), attacked(FangKrum(b=2), honest))
-    np.testing.assert_array_equal(attacked(FangKrum(), honest, view(2, (0, 5), (0, 5)))[0], honest[0])
+    np.testing.assert_allclose(  # With one honest neighbour, it acts as if another had sent its own message.
+        attacked(FangKrum(), honest, view(2, (0, 5), (0, 5)))[0],
+        attacked(FangKrum(), honest[[0, 2, 2, 3, 4, 5, 6]], view(2, (0, 1, 5), (0, 1, 5)))[0],
+    )
     sent = attacked(FangKrum(b=5), honest, view(2, (0, 1, 5), (0, 1, 5)))
     assert np.isfinite(sent).all()
     assert np.linalg.norm(sent[0] - honest[0]) > 1
