@@ -235,7 +235,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             help="Most communication rounds. Default: until convergence, or at least 300 where ranks cannot detect it.",
         ),
         click.option(
-            "--stop", metavar="GOAL", help="End at settled=0.1%, stalled=50, held_out_rmse=0.5 or gap=1e-6 (proven)."
+            "--stop", metavar="GOAL", help="End at settled=0.1%, stalled=50, held_out_rmse=0.5, bytes=29kB or gap=1e-6."
         ),
         click.option(
             "--seconds", type=float, metavar="SECONDS", help="Time limit of asynchronous ranks. Default: no limit."

@@ -243,7 +243,7 @@ def parse_stop(text: str) -> Goal:
         raise ConfigError(
             f"stop is {text!r}. Write settled=0.1%, the largest change of a loss in a third of the run; steady=0.5%, "
             f"that of predictions; stalled=50, rounds in which the mean loss does not fall; gap=1e-6, how far the "
-            f"objective may be above its minimum; or a metric, as held_out_rmse=0.5."
+            f"objective may be above its minimum; bytes=29kB, what a rank sends; or a metric, as held_out_rmse=0.5."
         )
     if criterion in (STEADY, SCORES):
         return Goal(SETTLED, limit, predictions=True, scores=criterion == SCORES)
