@@ -168,6 +168,10 @@ class Algorithm(Method, Generic[S]):
     def acceptance(self, state: S, messages: Block) -> Vec:
         """Compute how much the method's built-in screen would trust some messages in this round.
 
+        Each evaluation logs it for the last messages and the state after their step, times the trust of the screen.
+        Adaptive attacks also ask it about messages of their own. If the trust needs the task, keep it in the state,
+        and return it from `metrics` under the name ``"trust"``.
+
         Parameters
         ----------
         state : NamedTuple

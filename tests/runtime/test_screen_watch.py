@@ -40,7 +40,7 @@ def test_only_a_method_that_never_asks_is_told_so(asks_in, copies):
     faults = {"screen": "median", "byzantine": {1: "sign-flip"}}
     result = dmtl.simulate("complete", copies * TASKS, Pull(asks_in), rounds=8, **faults)
     assert any("mix.trust()" in warning for warning in result.warnings) == (asks_in < 0)
-    assert (result.defence.screen == "none") == (result.defence.verdict == "undefended") == (asks_in < 0)
+    assert (result.defence.screen == "none") == (result.defence.ranks[1].weight is None) == (asks_in < 0)
 
 
 def test_the_stored_verdict_credits_the_screen_only_once_it_has_been_asked(tmp_path):

@@ -136,7 +136,7 @@ class Wrapped(Algorithm[O]):
 
     def acceptance(self, state: O, messages: Block) -> Vec:
         """Return the wrapped method's trust (k,) in each of the ``messages``."""
-        return self.inner.acceptance(state.inner, messages)
+        return self._get_method(state).acceptance(state.inner, messages)
 
     def send(self, state: O, view: View) -> tuple[Any, ...] | Block:
         """Send the wrapped method's message."""
