@@ -117,7 +117,7 @@ class ResilientMTL(Algorithm[State]):
     gamma: float = 0.01
     """share of this round in an accumulated figure, above 0 and at most 1; small values resist 'drag'"""
     warm_up: int | None = None
-    """messages of a neighbour that are scored before any is used; default: 2 / gamma, for other rules than loss 0"""
+    """messages of a neighbour that are scored before any is used; default: 2 / gamma, or a quarter of a short run"""
     start: float | None = None
     """initial value of the accumulated losses and distances, at least 0; default: none, they start as means"""
     worst: float = 9.0
@@ -171,7 +171,7 @@ class ResilientMTL(Algorithm[State]):
 
     @property
     def _warm_up_messages(self) -> int:
-        """The number of a neighbour's messages that are scored before any is used."""
+        """The number of a neighbour's messages that are scored before any is used. Only rule=loss needs any."""
         if self.warm_up is not None:
             return self.warm_up
         return min(ceil(2 / self.gamma), maxsize) if self.rule == "loss" else 0
@@ -182,7 +182,7 @@ class ResilientMTL(Algorithm[State]):
         return Memory(self.gamma, self._warm_up_messages // 2, self.start is not None)
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
-        """Choose score=held-out where possible if there is no stream, and note a run that ends within the warm-up.
+        """Choose score=held-out where possible if there is no stream, and fit the warm-up to the run.
 
         This applies only to rule=loss, and not to score=paper. If the score cannot be changed, the result is at most a
         warning. On a stream, only the warm-up is decided.
@@ -191,35 +191,39 @@ class ResilientMTL(Algorithm[State]):
 
         A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
         """
-        if run.stream_rounds and type(self) is ResilientMTL and self.rule == "loss":
-            return self._fit_warm_up_to_stream(run)
-        if run.has_stream or type(self) is not ResilientMTL or self.rule != "loss" or self.score == "paper":
+        if type(self) is not ResilientMTL or self.rule != "loss":
+            return []
+        if run.stream_rounds:
+            length = min(run.rounds or maxsize, run.stream_rounds)
+            return self._fit_warm_up(run, run.stream_rounds, length, "a typical stream", self.score == "next-batch")
+        if run.has_stream or self.score == "paper":
             return []
         decisions = []
         if self.score == "next-batch":
-            if not (run.is_open("score") and run.can_hold_out):
-                has_tables = all(task.training_rows for task in run.tasks)
-                return [Decision(METHOD_PREFIX + "score", self.score, _FITTED_NOTE, Notice.LOG)] if has_tables else []
-            decisions.append(Decision(METHOD_PREFIX + "score", "held-out", _HELD_OUT_NOTE, Notice.LOG))
-        if 0 < run.rounds <= (warm_up := self.least_rounds // 3):
-            reason = f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer."
-            decisions.append(Decision(METHOD_PREFIX + "warm_up", self.warm_up, reason, Notice.LOG))
+            if run.is_open("score") and run.can_hold_out:
+                decisions.append(Decision(METHOD_PREFIX + "score", "held-out", _HELD_OUT_NOTE, Notice.LOG))
+            elif all(task.training_rows for task in run.tasks):
+                decisions.append(Decision(METHOD_PREFIX + "score", self.score, _FITTED_NOTE, Notice.LOG))
+        if run.rounds:
+            return decisions + self._fit_warm_up(run, run.rounds, run.rounds, "the run", True)
+        if run.is_open("warm_up"):  # Stored settings state the rounds, which must not shorten the warm-up on a resume.
+            decisions.append(Decision(METHOD_PREFIX + "warm_up", self._warm_up_messages, "it is 2 / gamma."))
         return decisions
 
-    def _fit_warm_up_to_stream(self, run: MethodFacts) -> list[Decision]:
-        """Shorten an open warm-up that would take over half of the median stream, and note one that fills the run."""
+    def _fit_warm_up(
+        self, run: MethodFacts, rounds: int, min_rounds: int, subject: str, allows_probation: bool
+    ) -> list[Decision]:
+        """Shorten an open warm-up that would take over half of the ``rounds``; note one that fills ``min_rounds``."""
         warm_up = self._warm_up_messages
         reasons = []
         decisions = []
-        if run.is_open("warm_up") and 2 * warm_up > run.stream_rounds:
-            warm_up = run.stream_rounds // 4
-            finding = f"'resilient-mtl' takes warm_up={warm_up}"
-            reasons.append(add_reason(finding, f"a typical stream has {run.stream_rounds} rounds"))
-            is_guarded = self.score == "next-batch" and self.worst > 0
-            if warm_up < 1 / self.gamma and is_guarded and run.is_open("probation"):
+        if run.is_open("warm_up") and 2 * warm_up > rounds:
+            warm_up = rounds // 4
+            reasons.append(add_reason(f"'resilient-mtl' takes warm_up={warm_up}", f"{subject} has {rounds} rounds"))
+            if warm_up < 1 / self.gamma and allows_probation and self.worst > 0 and run.is_open("probation"):
                 reason = "after a short warm-up, the neighbours' models may not be fitted yet."
                 decisions.append(Decision(METHOD_PREFIX + "probation", int(min(4 / self.gamma, maxsize // 2)), reason))
-        if warm_up >= min(run.rounds or maxsize, run.stream_rounds):
+        if warm_up >= min_rounds:
             reasons.append(f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer.")
         if reasons:
             note = add_brief(" ".join(reasons), " ".join(map(get_brief, reasons)))

@@ -77,7 +77,8 @@ def test_a_rank_too_small_to_hold_out_a_row_still_runs_and_a_short_run_is_told_o
     tiny = {"data": "synthetic:rows=3,features=2", "test": 0.6, "rounds": 3}
     plan = make_plan(**tiny)
     assert not plan.node(0).task.held_out_rows
-    assert "at least 200 rounds" in " ".join(plan.inferences)
+    assert "takes warm_up=0" in " ".join(plan.inferences)
+    assert "at least 200 rounds" in " ".join(make_plan(**tiny, algorithm="resilient-mtl:warm_up=200").inferences)
     assert all(np.isfinite(row["loss"]) for row in run_once("", SETTINGS | tiny).rows or [{"loss": np.nan}])
 
 
