@@ -8,7 +8,7 @@ import pytest
 
 import dmtl
 
-pytestmark = pytest.mark.filterwarnings("ignore::dmtl.RunWarning")
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
 
 class State(NamedTuple):
