@@ -64,6 +64,7 @@ def test_the_guarantee_of_a_classifier_states_the_lengthening(task, is_stated):
     ("settings", "is_personalised"),
     [
         ({"algorithm": METHOD}, True),
+        ({"algorithm": "laplacian"}, True),
         ({"algorithm": "laplacian:strength=1"}, False),
         ({"algorithm": METHOD, "test_set": "common"}, False),
     ],
@@ -83,7 +84,7 @@ def test_evenly_split_digits_gain_and_the_last_step_keeps_nine_tenths_of_it():
 
 def test_noise_at_an_outnumbered_rank_leaves_equal_classifiers_better_than_alone():
     attack = {"byzantine": [2, 3, 9, 10], "attack": "gaussian:sigma=100", "twin": False}
-    summary = dmtl.simulate(nx.circulant_graph(12, [1, 2, 3]), algorithm=METHOD, **DIGITS, **attack).summary()
+    summary = dmtl.simulate(nx.circulant_graph(12, [1, 2, 3]), algorithm="laplacian", **DIGITS, **attack).summary()
     honest_ranks = summary[~summary.byzantine]
     assert honest_ranks.test_error.mean() < honest_ranks.alone.mean()
     assert (honest_ranks.test_error < 1.5 * honest_ranks.alone).all()
