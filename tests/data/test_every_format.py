@@ -180,7 +180,7 @@ def test_an_impossible_date_matters_only_if_its_column_is_used(tmp_path):
     pyreadstat.write_sav(table.assign(note=7e12), str(path), variable_format={"note": "DATE11"})
     with pytest.raises(ConfigError, match="'note' has an impossible date"):
         load(path)
-    model = dmtl.fit(path, "y", "site", drop="note", folds=0, out=tmp_path / "model")
+    model = dmtl.fit(path, "y", "site", gaps="999", drop="note", folds=0, out=tmp_path / "model")
     np.testing.assert_allclose(predict(tmp_path / "model", path), model.predict(table))
 
 

@@ -227,7 +227,9 @@ def fit_own_rows(x, y, labels):
     for _ in range(2):  # as often as one likes
         model = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(x[rank], y[rank], [f"site {rank}"] * 20)
     with warnings.catch_warnings(action="ignore"):  # that five rounds are too few
-        kinds = dmtl.MultiTaskClassifier("laplacian", topology="complete", rounds=5).fit(x[rank], labels[rank])
+        kinds = dmtl.MultiTaskClassifier("laplacian:strength=1", topology="complete", rounds=5).fit(
+            x[rank], labels[rank]
+        )
     return list(model.tasks_), model.predict(x[rank]).tobytes(), list(kinds.classes_), kinds.coef_.tobytes()
 
 
@@ -241,7 +243,7 @@ def test_an_estimator_learns_from_the_rows_that_each_rank_passes(shared_job):
     tasks = np.repeat([f"site {rank}" for rank in range(3)], 20)
     whole = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(x.reshape(-1, 2), y.ravel(), tasks)
     with pytest.warns(UserWarning, match="not converged"):
-        kinds = dmtl.MultiTaskClassifier("laplacian", topology="complete", rounds=5).fit(
+        kinds = dmtl.MultiTaskClassifier("laplacian:strength=1", topology="complete", rounds=5).fit(
             x.reshape(-1, 2), labels.ravel(), tasks
         )
     expected = [
