@@ -79,7 +79,7 @@ def check_verdicts(settings, faults):
 @pytest.mark.parametrize("name", list_component_names("screen"))
 def test_a_screen_has_stopped_an_attack_exactly_if_the_models_are_those_of_silence(name):
     screen = {"name": name, **find_component("screen", name).example}
-    settings = {"algorithm": "laplacian", "screen": [screen], "rounds": 6}
+    settings = {"algorithm": "laplacian:strength=1", "screen": [screen], "rounds": 6}
     verdicts = check_verdicts(settings, [{"attack": attack} for attack in ATTACKS])
     assert verdicts[0] == ("no way to act" if name == "average" else "stopped")
 
@@ -102,7 +102,7 @@ def test_a_poisoned_summary_counts_although_the_attack_on_messages_has_no_way_to
 
 def test_rejected_finite_messages_are_stopped_and_clipped_ones_are_not():
     faults = [{"attack": "constant:value=1e6"}]
-    settings = {"algorithm": "laplacian", "rounds": 30}
+    settings = {"algorithm": "laplacian:strength=1", "rounds": 30}
     assert check_verdicts(settings | {"screen": "gate-cap-anchor"}, faults) == ["stopped"]
     assert check_verdicts(settings | {"screen": "median"}, faults) == ["bounded"]
     for radius, harm in ((1, "none"), (10, "harmful")):

@@ -151,6 +151,7 @@ def test_only_relative_strengths_are_replaced_and_they_stay_text_until_there_are
 def test_a_configuration_keeps_the_text_and_the_run_folder_tells_the_number(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 4, "algorithm": "trace-norm:strength=10%"}
+    raw["topology"] = "ring"
     planned = plan(parse_config(raw))
     assert planned.config.algorithm["strength"] == "10%"
     (tmp_path / "again.toml").write_text(to_toml(planned.config))

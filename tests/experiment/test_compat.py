@@ -14,7 +14,7 @@ from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import list_component_names
 from dmtl.runtime.simulated import run_nodes
 
-BASE = {"data": "synthetic:rows=12,features=3", "ranks": 6, "topology": "complete"}
+BASE = {"data": "synthetic:rows=12,features=3", "ranks": 6, "topology": "complete", "algorithm": "diffusion"}
 LAYERS = {"data": "digits", "partition": "iid", "task": "mlp:hidden=3", "private": "head"}
 LABELS = {"data": "synthetic:classes=2,features=3,rows=12"}
 
@@ -26,7 +26,7 @@ def job(**settings):
 REFUSED = [
     # method and graph
     (
-        {"algorithm": "laplacian", "topology": "exponential:directed=true", "weights": "uniform"},
+        {"algorithm": "laplacian:strength=1", "topology": "exponential:directed=true", "weights": "uniform"},
         "laplacian exponential",
     ),
     ({"algorithm": "gradient-tracking", "topology": "star", "weights": "uniform"}, "uniform star --weights"),
@@ -42,7 +42,6 @@ REFUSED = [
     # --private
     ({**LAYERS, "algorithm": "pdmm"}, "pdmm --private diffusion"),
     ({**LAYERS, "algorithm": "drom", "stream": 2}, "drom --stream --private"),
-    ({**LAYERS, "algorithm": "diffusion"}, "diffusion:step_size=0.1"),
     ({**LAYERS, "algorithm": "drom"}, "drom diffusion:step_size=0.1"),
     ({**LAYERS, "algorithm": "diffusion:0.1", "stop": "gap=1"}, "--stop --private"),
     ({"private": "head", "algorithm": "diffusion:0.1"}, "--private least-squares mlp"),
@@ -104,6 +103,10 @@ def test_doubtful_settings_give_a_warning(settings, named):
 
 def test_compatible_settings_give_no_warning():
     assert job(screen="median", byzantine=[{"ranks": [1], "attack": "alie"}], link="age=2").warnings == ()
+
+
+def test_diffusion_of_private_layers_has_a_default_step_size():
+    assert job(**LAYERS).config.algorithm["step_size"] == 0.1
 
 
 @dataclass(frozen=True)

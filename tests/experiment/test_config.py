@@ -42,7 +42,7 @@ def test_flags_override_the_file_and_assignments_override_both(tmp_path):
 
 def test_the_explicit_configuration_is_complete_and_gives_the_same_run():
     run = job(
-        algorithm="laplacian",
+        algorithm="laplacian:strength=1",
         screen="nnm:f=1+median",
         topology="random-regular:d=3,seed=1",
         byzantine=[{"count": 2, "attack": "alie", "poison": "label-flip"}],

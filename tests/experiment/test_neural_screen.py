@@ -151,13 +151,13 @@ def test_mgda_keeps_the_median():
 
 
 def test_coupled_equal_classifiers_withstand_a_noisy_majority_and_honest_ones_have_the_models_of_the_median():
-    job = {"data": "digits", "partition": "iid", "test": 0.7, "algorithm": "laplacian", "rounds": 30, "every": 30}
+    job = {"data": "digits", "partition": "iid", "test": 0.7, "algorithm": "laplacian:1", "rounds": 30, "every": 30}
     job |= {"graph": nx.circulant_graph(12, [1, 2, 3]), "twin": False, "baseline": False}
     honest = dmtl.simulate(screen="auto", **job)
     np.testing.assert_allclose(honest.models, dmtl.simulate(screen="median", **job).models, atol=1e-12)
     attacked = dmtl.simulate(screen="auto", byzantine=[2, 3, 9, 10], attack="gaussian:sigma=100", **job)
     assert attacked.summary().test_error.iloc[0] < 1.5 * honest.summary().test_error.max()
-    assert name_screen(plan(data="digits", task="softmax", algorithm="laplacian", standardise="none")) == "median"
+    assert name_screen(plan(data="digits", task="softmax", algorithm="laplacian:1", standardise="none")) == "median"
 
 
 def test_a_coupled_method_with_a_common_test_set_keeps_the_gate():

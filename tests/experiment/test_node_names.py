@@ -33,7 +33,7 @@ def test_a_sentence_gains_the_nodes_of_its_ranks(text, expected):
 def test_a_run_its_check_and_its_report_name_the_node_that_attacks(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("star.edges").write_text("1 2\n1 3\n1 4\n")
-    options = ["--topology", "star.edges", "--rounds", "3", "--byzantine", "0,"]
+    options = ["--algorithm", "diffusion", "--topology", "star.edges", "--rounds", "3", "--byzantine", "0,"]
     printed = command("run", *options, "--out", "star").stderr
     for text in ("graph star.edges,", "rank 0 is node 1", "attacked by rank 0 (node 1)", "ranks 2, 3 (nodes 3, 4)"):
         assert text in printed

@@ -87,7 +87,13 @@ class Rushing(Late):
 class LateOnPurpose(Late):
     rushing = False
 """
-RUN = {"data": "synthetic:rows=20,features=3", "ranks": 10, "topology": "complete", "rounds": 2}
+RUN = {
+    "data": "synthetic:rows=20,features=3",
+    "ranks": 10,
+    "topology": "complete",
+    "rounds": 2,
+    "algorithm": "diffusion",
+}
 
 
 @pytest.fixture(autouse=True)
@@ -142,6 +148,6 @@ def test_plan_says_that_own_attack_reads_old_messages(attack):
     ],
 )
 def test_plan_says_when_messages_decide_the_solver(settings, is_said):
-    run = plan(parse_config({**RUN, "algorithm": "laplacian", **settings}))
+    run = plan(parse_config({**RUN, "algorithm": "laplacian:strength=1", **settings}))
     assert any("takes solver=gradient" in sentence for sentence in (*run.inferences, *run.warnings)) == is_said
     assert (run.config.algorithm["solver"] == "gradient") == bool(settings)

@@ -27,6 +27,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:the column .* is on another scal
 
 RANKS = 12
 ROWS = 40
+GOSSIP = {"algorithm": "diffusion", "topology": "complete"}
 
 
 def draw_rows(classes=0):
@@ -45,7 +46,7 @@ def table(tmp_path):
         x[:rows, 0] += value
         path = tmp_path / f"{value}-{rows}-{classes}.npz"
         np.savez(path, x=x, y=y, task=np.arange(len(x)) // ROWS)
-        return {"data": str(path), "topology": "complete", "test": 0, "rounds": 100, "baseline": False} | settings
+        return GOSSIP | {"data": str(path), "test": 0, "rounds": 100, "baseline": False} | settings
 
     return write
 
@@ -58,7 +59,7 @@ def take_plain_steps():
 
 
 def plan(settings):
-    return dmtl.plan(dmtl.load(settings))
+    return dmtl.plan(dmtl.load(GOSSIP | settings))
 
 
 def train(settings):
@@ -193,7 +194,7 @@ def test_a_batch_has_the_bits_of_single_nodes(table, monkeypatch, settings):
 @pytest.mark.parametrize("scale", ["common", "pooled"])
 def test_a_run_that_resumes_on_mpi_has_the_bits_of_a_simulation(table, shared_job, tmp_path, scale):
     settings = table(rounds=8, standardise=scale)
-    options = [f"--{name}={settings[name]}" for name in ("data", "topology", "test", "standardise")]
+    options = [f"--{name}={settings[name]}" for name in ("data", "algorithm", "topology", "test", "standardise")]
     shared_job(2, "run", *options, f"--ranks={RANKS}", "--rounds=4", "--no-baseline", f"--out={tmp_path / 'run'}")
     shared_job(2, "run", f"--resume={tmp_path / 'run'}", "--rounds=8")
     train(settings | {"out": tmp_path / "simulated"})

@@ -51,7 +51,7 @@ def test_a_lure_moves_the_step_by_groups_exactly_to_its_limit(count):
 
 @pytest.mark.parametrize("settings", [{}, {"link": "drop=0.5"}])
 def test_the_first_message_of_each_neighbour_is_kept(settings):
-    common = {"data": "synthetic:rows=16,features=4", "ranks": 8, "topology": "complete", "algorithm": "laplacian"}
+    common = {"data": "synthetic:rows=16,features=4", "ranks": 8, "topology": "complete", "algorithm": "laplacian:1"}
     first_messages = {}
     for rounds in range(1, 6):
         plan = dmtl.plan(

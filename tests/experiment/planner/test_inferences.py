@@ -17,7 +17,8 @@ OPEN = {"topology": "random-regular", "byzantine": 2, "screen": "TrMean"}
 
 
 def plan(**settings):
-    return dmtl.plan(dmtl.load({"data": "synthetic:features=3,rows=20", "rounds": 30, **settings}))
+    usual = {"data": "synthetic:features=3,rows=20", "algorithm": "diffusion", "topology": "ring", "rounds": 30}
+    return dmtl.plan(dmtl.load(usual | settings))
 
 
 @pytest.mark.parametrize("name", BUDGETED)

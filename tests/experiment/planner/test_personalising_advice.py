@@ -36,7 +36,7 @@ def test_personalising_is_advised_exactly_where_the_planner_allows_it(method):
     ],
 )
 def test_the_advice_follows_the_record_of_the_planner(change, is_advised):
-    stored = msgspec.to_builtins(dmtl.plan(dmtl.load(SETTINGS | change)).config)
+    stored = msgspec.to_builtins(dmtl.plan(dmtl.load(SETTINGS | {"algorithm": "diffusion"} | change)).config)
     assert ("--personalise" in advise_if_worse_than_alone(stored, False, False)) == is_advised
 
 
