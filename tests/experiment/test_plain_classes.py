@@ -75,6 +75,7 @@ def test_a_named_class_equals_its_object(name):
 
 def test_each_attacker_has_its_own_object_which_a_resumed_run_continues(tmp_path):
     options = [*"run --data synthetic:rows=20,features=3 --ranks 5 --topology complete --byzantine 2 --attack".split()]  # noqa: SIM905
+    options[1:1] = ["--algorithm", "diffusion"]
     command(*options, f"{OWN}ramp", "--rounds", "6", "--out", str(tmp_path / "function"))
     command(*options, f"{OWN}Ramp:slope=2", "--rounds", "3", "--out", str(tmp_path / "class"))
     command("run", "--resume", str(tmp_path / "class"), "--rounds", "6", "--trust-code")

@@ -71,7 +71,7 @@ def test_the_plan_of_a_run_without_attackers_has_a_truth_value_that_no_digest_na
     ],
 )
 def test_settings_keep_the_digests_of_release_0_20_0(settings, digest):
-    assert hash_config(parse_config(settings)).startswith(digest)
+    assert hash_config(parse_config({"algorithm": "diffusion", "topology": "ring", **settings})).startswith(digest)
 
 
 @pytest.mark.parametrize(("settings", "is_truthful"), [({}, True), ({"truthful_scales": False}, False)])

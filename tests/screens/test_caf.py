@@ -135,6 +135,7 @@ def test_the_name_in_byzfl_is_accepted():
 @pytest.mark.mpi
 def test_mpi_ranks_have_the_bits_of_the_simulator(shared_job, tmp_path):
     command = ("run", "--ranks=7", "--topology=complete", "--byzantine=2", "--attack=alie", "--screen=CAF")
+    command += ("--algorithm=diffusion",)
     shared_job(3, *command, "--rounds=8", "--out", str(tmp_path / "ranks"))
     commands.dmtl(*command, "--rounds=8", "--out", str(tmp_path / "simulated"))
     check_equal(tmp_path / "ranks", tmp_path / "simulated", 7)

@@ -444,6 +444,7 @@ def test_single_precision_gives_the_same_model():
 
 
 MULTI = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "complete", "rounds": 3, "personalise": False}
+MULTI["algorithm"] = "diffusion"
 
 
 def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_step_clipping():

@@ -185,6 +185,7 @@ def test_smea_uses_the_set_of_mda_where_its_search_would_take_too_long(monkeypat
 def test_more_neighbours_than_smea_can_take_are_refused_unless_forced():
     assert [SMEA(f).most_neighbours() for f in range(1, 9)] == [135, 47, 28, 21, 18, 16, 16, 16]
     raw = {"data": "synthetic:rows=20,features=2", "topology": "complete", "ranks": 24, "screen": "smea:f=4"}
+    raw["algorithm"] = "diffusion"
     with pytest.raises(CompatibilityError, match=r"'smea' with f=4.* 21 "):
         plan(parse_config(raw))
     assert plan(parse_config({**raw, "ranks": 22})).warnings == ()

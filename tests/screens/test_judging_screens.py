@@ -224,6 +224,7 @@ def test_a_neighbour_needs_a_finite_loss_and_so_does_the_local_model(screen):
 
 def test_the_plan_holds_out_rows_for_them_unless_they_judge_on_training_rows():
     raw = {"data": "synthetic:rows=20,features=3", "ranks": 4, "topology": "complete", "rounds": 3}
+    raw["algorithm"] = "diffusion"
     for name in ("ubar", "loss-weighted"):
         assert plan(parse_config({**raw, "screen": name})).config.held_out == 0.3
         assert plan(parse_config({**raw, "screen": f"{name}:held_out=false"})).config.held_out == 0.0

@@ -177,7 +177,10 @@ def test_the_groups_of_a_file_reach_the_rows_that_a_network_holds_out(tmp_path, 
 
 def test_the_run_and_the_report_say_who_followed_and_why_the_others_did_not(tmp_path):
     run = "run --data digits --ranks 5 --loss mlp:hidden=8 --algorithm auto --rounds 4 --byzantine 1,4 --attack silent"
-    for result in (command(*run.split(), "--force", "--out", str(tmp_path)), command("report", str(tmp_path))):
+    for result in (
+        command(*run.split(), "--topology", "ring", "--force", "--out", str(tmp_path)),
+        command("report", str(tmp_path)),
+    ):
         text = " ".join((result.stdout + result.stderr).split())
         assert "2 of 3 ranks followed their neighbours, with a mean weight of 0." in text
         assert "1 stayed alone because no message arrived" in text

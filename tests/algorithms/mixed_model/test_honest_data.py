@@ -189,7 +189,10 @@ def test_codes_for_missing_values_are_named_and_long_tails_are_not(column, cells
     table["b"] = np.exp(3 * table.b)
     table["dose"] = np.linspace(100, 700, len(table))
     table.loc[30 * np.arange(len(cells)), column] = cells
+    if column != "y":  # -50 is no usual code.
+        with pytest.raises(dmtl.ConfigError, match=f"'{column}' has cells of .*{cells[0]}.* give gaps="):
+            fit(table)
     with warnings.catch_warnings(record=True, action="always") as caught:
-        fit(table)
+        fit(table, gaps="")
     (warning,) = (str(one.message) for one in caught if "missing values" in str(one.message))
     assert expected in warning

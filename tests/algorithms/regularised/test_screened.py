@@ -187,8 +187,10 @@ def test_dmtrl_without_a_screen_takes_a_silent_rank_for_absent():
 @pytest.mark.filterwarnings("ignore:.*has no defence")
 @pytest.mark.parametrize("graph", [nx.wheel_graph(10), nx.barabasi_albert_graph(10, 2, 0)], ids=["wheel", "hubs"])
 def test_sums_without_a_screen_survive_silent_ranks_on_irregular_graphs(graph):
-    beside = dmtl.simulate(graph, draw(), "hierarchical", rounds=300, byzantine="8,9", attack="silent", curves=False)
-    absent = dmtl.simulate("complete", draw()[:8], "hierarchical", curves=False)
+    beside = dmtl.simulate(
+        graph, draw(), "hierarchical:own=1", rounds=300, byzantine="8,9", attack="silent", curves=False
+    )
+    absent = dmtl.simulate("complete", draw()[:8], "hierarchical:own=1", curves=False)
     assert against_alone(draw(), beside) == pytest.approx(against_alone(draw(), absent), rel=0.02)
 
 

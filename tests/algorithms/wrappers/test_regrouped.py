@@ -20,7 +20,8 @@ from tests.support.deaths import Death, with_deaths
 
 
 def planned(**settings):
-    return plan(parse_config({"data": "synthetic:rows=20,features=3", "ranks": 6, "rounds": 300, **settings}))
+    usual = {"data": "synthetic:rows=20,features=3", "ranks": 6, "algorithm": "diffusion", "topology": "ring"}
+    return plan(parse_config({**usual, "rounds": 300, **settings}))
 
 
 @settings(max_examples=25, deadline=None)

@@ -18,7 +18,12 @@ from dmtl.experiment.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import quadratics
 
-EXAM = {"data": "synthetic:rows=30,features=4,shape=clustered", "ranks": 6}
+EXAM = {
+    "data": "synthetic:rows=30,features=4,shape=clustered",
+    "ranks": 6,
+    "algorithm": "diffusion",
+    "topology": "ring",
+}
 
 
 def run(**more):
@@ -69,7 +74,7 @@ def test_a_finished_run_is_near_the_minimum():
 
 @pytest.mark.parametrize("goal", ["stalled=20", "held_out_rmse=0.9", "settled=1%"])
 def test_all_ranks_reach_other_goals_in_the_same_round(goal):
-    nodes, states = run(algorithm="laplacian", stop=goal, held_out=0.3)
+    nodes, states = run(algorithm="laplacian:strength=1", stop=goal, held_out=0.3)
     assert len({(state.model.answer, state.model.round) for state in states}) == 1
     assert states[0].model.over
     if goal.startswith("held"):
