@@ -13,7 +13,6 @@ would report a site without deaths, so a site with a rare target or class sends 
 
 from __future__ import annotations
 
-import zlib
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -59,6 +58,12 @@ class SummedRows:
         is_exposed[rows] = find_rare_cells(columns, self._get_groups(rows), self.min_count).any(axis=1)
         if is_whole_sum and rows.any() and not is_exposed.any():
             is_exposed[rows] = find_marked_rows(columns, self.min_count)
+        if self.groups is not None and not is_exposed.any():
+            # The passes of a nested fit show the sums over the groups of each size, and so over those of one row.
+            labels, sizes = np.unique(self.groups[rows], return_counts=True)
+            is_single = rows & np.isin(self.groups, labels[sizes == 1])
+            if 0 < is_single.sum() < rows.sum():
+                return self.find_exposed(is_single, is_whole_sum=is_whole_sum)
         return is_exposed
 
     def find_exposed_by_fold(self, is_in_fold: Mask) -> Mask:
@@ -167,7 +172,7 @@ def _choose(plan: Plan, rank: int, feature_count: int, needs_complete_rows: bool
     )
     is_withheld = datasets.find_withheld_columns(rank)
     measured_target = rows.targets[:, :0] if pool.classes or is_withheld[-1] else rows.targets
-    rng = make_rng(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=2)
+    rng = make_rng(plan.config.seed, Purpose.PARTITION, round=2)
     min_size = Gate(pool.min_count).count_required_rows(feature_count)
     arguments = (raw_x[:, ~is_withheld[:-1]], measured_target, min_size, rng.permutation(size))
     is_incomplete = np.isnan(raw_x).any(axis=1) if needs_complete_rows else np.zeros(size, np.bool_)

@@ -47,9 +47,8 @@ def plan_apart(size=4, **settings):
 
     def work(rank):
         try:
-            planned = plan(
-                parse_config({"data": DATA, "topology": "complete", **settings}), seat=ThreadCollective(rank, size)
-            )
+            config = parse_config({"data": DATA, "topology": "complete", "force": True, **settings})  # For 'tiny'.
+            planned = plan(config, seat=ThreadCollective(rank, size))
             planned.agree()
             planned.node(rank)
         except Exception as error:

@@ -60,7 +60,7 @@ def run(request, mpirun, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("algorithm", ["auto", *(pytest.param(name, marks=pytest.mark.slow) for name in FAMILIES)])
 def test_no_planted_value_leaves_its_site_and_the_models_are_those_of_the_simulation(run, algorithm):
-    options = ("--algorithm", algorithm, *(() if algorithm == "auto" else ("--rounds", "20")))
+    options = ("--algorithm", algorithm, *(() if algorithm == "auto" else ("--rounds", "20", "--force")))
     done, seen = run(*options)
     assert done.returncode == 0, done.stderr
     assert find_planted(seen) == []
@@ -69,6 +69,13 @@ def test_no_planted_value_leaves_its_site_and_the_models_are_those_of_the_simula
     assert alone.code == 0, alone.stderr
     for rank in range(4):
         assert np.array_equal(final(Path("out"), rank)["model.x"], final(Path("alone"), rank)["model.x"])
+
+
+def test_a_site_of_two_rows_refuses_to_send_models(run):
+    done, seen = run()
+    assert done.returncode == 2
+    assert "which its models would show" in done.stderr
+    assert find_planted(seen) == []
 
 
 @pytest.mark.slow
