@@ -59,14 +59,14 @@ def resume_as_earlier(sites):
     return resumed
 
 
-def test_a_state_in_which_auto_was_the_bounded_pull_goes_on_with_the_median_pull():
-    earlier = train(rounds=range(2), method="bounded-pull")
+def test_a_state_in_which_auto_was_the_bounded_pull_keeps_that_method_however_often_it_is_saved():
+    # Before its first exchange, the state of release 0.4.0 differed from today's only by missing keys.
+    earlier = train(rounds=())
     for _, state in earlier:
-        state["earlier_auto"] = True
-    without_memory = [(w, state | {"lanes": {}, "models": {}}) for w, state in earlier]
-    resumed = resume_as_earlier(earlier)
-    assert have_equal_models(resumed, train(rounds=range(2, 4), resumed=without_memory))
-    assert not have_equal_models(resumed, train(method="bounded-pull"))
+        del state["bounded_pull"]
+    whole = train(rounds=range(2, 4), resumed=train(rounds=range(2), resumed=earlier))
+    assert have_equal_models(whole, train(method="bounded-pull"))
+    assert not have_equal_models(whole, train())
 
 
 @pytest.mark.parametrize("checks", ["false", "true"])
