@@ -12,6 +12,7 @@ from dmtl.cli._console import print_notice
 from dmtl.cli._figures import Request
 from dmtl.core.errors import ConfigError
 from dmtl.formats._run_files import COPY_ADVICE
+from dmtl.formats.releases import is_other_release, name_release
 from dmtl.formats.studies import ALL_RANKS
 from dmtl.study._advice import advise_on_study
 from dmtl.study._comparison import Note
@@ -22,7 +23,7 @@ from dmtl.study._joint_table import join_studies
 from dmtl.study._outputs import NOTES_FILE, describe_failures, find_notes_file, list_warnings, make_table
 from dmtl.study._plots._charts import Sweep
 from dmtl.study._plots.sources import arrange_study
-from dmtl.study._results import Grid, name_other_release, read_grid
+from dmtl.study._results import Grid, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
 from dmtl.study._setup import describe_setup
 from dmtl.study.grid import name_setting, parse_over
@@ -65,7 +66,8 @@ def report_study(
     label_of = _read_labels(request, [grid])
     grid = grid.relabel(label_of)
     origin = []
-    if release := name_other_release(grid.release):
+    if is_other_release(grid.release):
+        release = name_release(grid.release)
         origin = [f"{release} computed this study, so today's figures may differ; the changelog says what has changed."]
         print_notice(origin[0], warning=True)
     _warn_of_missing_runs(path, grid, runs)
@@ -122,8 +124,8 @@ def report_studies(
     label_of = _read_labels(Request(labels=labels), grids, names)
     studies = {}
     for path, name, grid in zip(paths, names, grids, strict=True):
-        if release := name_other_release(grid.release):
-            print_notice(f"{release} computed {path}, so today's figures may differ.", warning=True)
+        if is_other_release(grid.release):
+            print_notice(f"{name_release(grid.release)} computed {path}, so today's figures may differ.", warning=True)
         runs = read_stored_runs(path)
         _warn_of_missing_runs(path, grid, runs)
         finished_runs = [runs[key] for key in grid.runs if key in runs]
@@ -186,7 +188,7 @@ def _warn_of_missing_runs(folder: Path, grid: Grid, results: Mapping[str, Done])
     if gaps := keys - results.keys():
         remedy = (
             "let the release that began the study finish it"
-            if name_other_release(grid.release)
+            if is_other_release(grid.release)
             else "start the study again"
         )
         print_notice(

@@ -6,9 +6,9 @@ Twenty tasks from the module related.py lie on a random graph with six neighbour
 Byzantine. The error is the mean squared error or the log-loss of the honest ranks on their test rows. The score is
 (alone - method) / (alone - central). Here, alone is the error of local:best=true, and central is that of the better of
 mean-regularised and trace-norm on a server that has all twenty tasks with their true rows, and that chooses its
-strengths on the test rows. The file keeps both as rows of their own. All methods have their defaults, l2=auto and at
-most 300 rounds. A set on which the server gains less than 5 % has no column. The attacks see messages or falsify rows;
-against 'mixed-model', 'forge' is also shown the honest summaries.
+strengths on the test rows. The file keeps both as rows of their own. All methods have l2=auto, at most 300 rounds, and
+the default of each setting that their row does not state. A set on which the server gains less than 5 % has no column.
+The attacks see messages or falsify rows; against 'mixed-model', 'forge' is also shown the honest summaries.
 """
 
 from __future__ import annotations

@@ -147,7 +147,7 @@ def test_cells_that_do_not_compete_keep_their_ranks():
 
 @pytest.mark.study_figure
 def test_every_form_of_a_table_names_the_differences(command):
-    command(f"{STUDY} --algorithm laplacian --attack gaussian --screen trimmed-mean --over byzantine=0,2")
+    command(f"{STUDY} --algorithm laplacian:strength=1 --attack gaussian --screen trimmed-mean --over byzantine=0,2")
     rounds = {
         run.taken[""]["rounds"]
         for run in read_stored_runs(Path("study")).values()
@@ -213,7 +213,7 @@ def test_personalised_cells_show_the_error_of_the_method(command):
     ("options", "marks"),
     [
         ("--algorithm laplacian:step_size=0.02 --over rounds=15,600", [1, 0]),
-        ("--algorithm laplacian --stop settled=0.01% --over rounds=3,600", [1, 0]),
+        ("--algorithm laplacian:strength=1 --stop settled=0.01% --over rounds=3,600", [1, 0]),
         ("--algorithm auto --over rounds=1,0", [1, 0]),
     ],
 )

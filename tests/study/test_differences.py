@@ -35,7 +35,7 @@ def study(tmp_path_factory):
     options = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "complete", "rounds": 4, "seeds": 2}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dmtl.study._outputs.write_table_figure", lambda *_, **__: None)
-        result = dmtl.run_study(OVER, algorithm="laplacian", out=folder, **options)
+        result = dmtl.run_study(OVER, algorithm="laplacian:strength=1", out=folder, **options)
     return result, pd.read_csv(folder / "results.csv", dtype=dict.fromkeys(OVER, str))
 
 

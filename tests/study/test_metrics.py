@@ -19,7 +19,7 @@ from dmtl.study._results import Result
 from dmtl.study.runs import run_on_mpi, run_once
 from tests.support.commands import dmtl
 
-RUN = {"data": "table.csv,target=y,task=site", "topology": "complete", "algorithm": "laplacian", "rounds": 9}
+RUN = {"data": "table.csv,target=y,task=site", "topology": "complete", "algorithm": "laplacian:strength=1", "rounds": 9}
 
 
 @pytest.fixture(autouse=True)

@@ -20,7 +20,7 @@ RANKS = 8
 ATTACKER = 2
 METHODS = {
     "diffusion": "",
-    "laplacian": ":solver=gradient",
+    "laplacian:strength=1": ",solver=gradient",
     "pdmm": ":rho=0.5",
     "network-lasso:guard=1": ",sigma=0.2",
     "fedavg-gossip": "",

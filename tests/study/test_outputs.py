@@ -42,12 +42,14 @@ def read_files(folder):
 
 @pytest.mark.study_figure
 def test_an_extended_study_stays_in_its_folder_and_another_gets_a_new_one():
-    study("--algorithm laplacian --over screen=none")
-    study("--algorithm laplacian --over screen=none,median --seeds 2")  # This changes the solver of the first run.
+    study("--algorithm laplacian:strength=1 --over screen=none")
+    study(
+        "--algorithm laplacian:strength=1 --over screen=none,median --seeds 2"
+    )  # This changes the solver of the first run.
     assert [path.name for path in Path("runs").iterdir()] == ["study"]
     first = read_files("runs/study")
     for options, folders in (("--seeds 2 --test 0.5", 2), ("--seeds 3 --test 0.5", 2), ("--seeds 1", 3)):
-        study(f"--algorithm laplacian --over screen=none,median {options}")
+        study(f"--algorithm laplacian:strength=1 --over screen=none,median {options}")
         assert len([*Path("runs").glob("*/results.csv")]) == folders
     assert read_files("runs/study") == first
 

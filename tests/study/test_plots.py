@@ -61,7 +61,7 @@ def test_an_exact_method_closes_the_gap_of_its_objective(method):
 
 
 def test_the_gap_under_attack_is_that_of_the_honest_ranks_linear_system():
-    gaps = compute_gaps("--algorithm laplacian --topology ring --rounds 5 --byzantine 1, --attack sign-flip")
+    gaps = compute_gaps("--algorithm laplacian:strength=1 --topology ring --rounds 5 --byzantine 1, --attack sign-flip")
     run = read_run("run")
     plan = package.plan(parse_config(run.config))
     tasks = [plan.node(rank).task for rank in (2, 3, 0)]
@@ -86,7 +86,7 @@ def test_a_certificate_is_drawn_where_a_run_has_one():
 
 @pytest.mark.study_figure
 def test_a_study_and_its_single_runs_give_the_same_figures():
-    options = f"{DATA} --algorithm laplacian --screen median --byzantine 1 --attack sign-flip --rounds 8"
+    options = f"{DATA} --algorithm laplacian:strength=1 --screen median --byzantine 1 --attack sign-flip --rounds 8"
     call(f"study {options} --over topology=complete --over screen=median --seeds 2 --jobs 1 --out study")
     for seed in (0, 1):
         call(f"run {options} --topology complete --seed {seed} --out complete-{seed}")
@@ -198,14 +198,14 @@ def test_a_method_is_told_from_its_screen(method, screen):
 
 
 def test_each_figure_that_is_asked_for_is_written_or_refused():
-    call(f"run {DATA} --algorithm laplacian --rounds 5 --out run")
+    call(f"run {DATA} --algorithm laplacian:strength=1 --rounds 5 --out run")
     call("report run --plot trust --plot convergence --along bytes")
     assert {path.stem for path in Path("run").glob("*.pdf")} == {"trust", "convergence"}
     assert "names one file" in call("report run --plot trust --plot gap --figure one.pdf", 2)
 
 
 def test_the_bars_of_a_single_run_show_the_baseline_that_it_has_recorded():
-    call(f"run {DATA} --algorithm laplacian --rounds 5 --out run")
+    call(f"run {DATA} --algorithm laplacian:strength=1 --rounds 5 --out run")
     call(f"run {DATA} --algorithm local:best=true --out alone")
     (lines,) = plot_errors([summarise_run(read_run("run"))]).axes[0].collections
     expected = [outcome.error for outcome in summarise_run(read_run("alone")).outcomes]

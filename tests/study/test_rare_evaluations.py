@@ -12,7 +12,7 @@ from dmtl.results.report._canvas import make_empty_figure
 from dmtl.study._plots.drawing import _draw_line
 from tests.support.commands import dmtl
 
-SHORT = {"ranks": 4, "rounds": 12, "seeds": 1}
+SHORT = {"algorithm": "diffusion", "topology": "ring", "ranks": 4, "rounds": 12, "seeds": 1}
 
 
 def test_a_study_marks_the_same_cells_however_rarely_it_evaluates():

@@ -4,7 +4,7 @@ import pytest
 
 from dmtl.study._references import make_baseline_config
 
-CELL = {"data": "produc", "tasks": "0-3", "algorithm": "laplacian"}
+CELL = {"data": "produc", "tasks": "0-3", "algorithm": "laplacian:strength=1"}
 
 
 @pytest.mark.parametrize("scale", ["own", "none"])

@@ -12,7 +12,7 @@ from dmtl.study.runs import RUNS_FILE, run_on_mpi, run_once
 from tests.support.commands import dmtl
 
 STUDY = "study --data synthetic:rows=20,features=3 --ranks 7 --rounds 8 --seeds 2 --jobs 1 --out study"
-ATTACKED = "--algorithm laplacian --byzantine 1"
+ATTACKED = "--algorithm laplacian:strength=1 --byzantine 1"
 WORDS = ("ranks is a", "same graph", "identical", "no honest message", "no way to act")
 
 
