@@ -67,6 +67,7 @@ def draw_study(rng):
                 tables[source][name] = [value] if source == "table" else value
             else:
                 options.append(f"--{name} {value}" if source == "flag" else f"--{source} {name}={value}")
+    tables["config"].setdefault("method", "diffusion")
     Path("config.toml").write_text(tomli_w.dumps(tables["config"]))
     Path("file.toml").write_text(tomli_w.dumps(tables["file"] | {"over": tables["table"]}))
     rng.shuffle(options)
@@ -82,7 +83,7 @@ def test_a_cell_is_the_single_run_of_its_labels(seed):
     assert [labels["seed"] for labels, _ in cells] == [0, 1]
     for labels, config in cells:
         assert {expected[setting] for setting in varied} <= {*labels.values()}
-        flags = " ".join(f"--{setting} {value}" for setting, value in expected.items())
+        flags = " ".join(["--algorithm diffusion", *(f"--{setting} {value}" for setting, value in expected.items())])
         single = dmtl("run", *f"{SMALL} {flags} --seed {labels['seed']} --force --print-config".split())
         assert to_toml(plan(config).config) == single.stdout
 
@@ -136,6 +137,7 @@ def test_a_fixed_step_size_serves_the_methods_whose_labels_have_none(option):
 
 def test_a_varied_poison_acts_without_an_attack():
     options = {"data": "synthetic:rows=20,classes=2", "ranks": 4, "rounds": 3, "byzantine": 1, "seeds": 1}
+    options |= {"algorithm": "diffusion", "topology": "ring"}
     poisons = {"poison": [None, "label-flip"]}
     crossed = run_study({"attack": [None], **poisons}, **options).runs
     assert crossed.loss.tolist() == run_study(poisons, **options).runs.loss.tolist()

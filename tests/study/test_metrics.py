@@ -117,7 +117,7 @@ def test_a_run_and_its_report_compare_the_auc_where_a_study_does(share, is_rare)
     ending = dmtl("run", *(f"--{key}={value}" for key, value in RUN.items()), "--out=run").stderr
     together, alone = (
         np.mean([row["test_auc"] for row in run_once("", RUN | {"algorithm": method}).rows])
-        for method in ("laplacian", "local:best=true")
+        for method in (RUN["algorithm"], "local:best=true")
     )
     assert (f"test AUC: {together:.3f}; {alone:.3f} alone" in ending) == is_rare
     text = " ".join(dmtl("report", "run", "--metric=auc").stdout.split())

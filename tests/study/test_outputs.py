@@ -151,18 +151,35 @@ def test_each_data_set_has_its_own_metric():
 
 
 def test_a_study_says_that_a_default_strength_meets_auto():
-    notes = " ".join(
-        run_study({"algorithm": ["auto", "laplacian", "laplacian:strength=3", "diffusion"]}, **SMALL).notes
-    )
-    assert "For laplacian, the strength is an untuned default" in notes
+    methods = ["auto", "trace-norm", "trace-norm:strength=3", "mocha", "laplacian", "diffusion"]
+    notes = " ".join(run_study({"algorithm": methods}, **SMALL).notes)
+    assert "For trace-norm, the strength is an untuned default" in notes
     assert "The method auto chose" in notes
     assert "differ in algorithm" not in notes
-    assert "--tune" not in run_study({"algorithm": ["laplacian", "diffusion"]}, **SMALL).table()
+    assert "--tune" not in run_study({"algorithm": ["trace-norm", "diffusion"]}, **SMALL).table()
+
+
+def test_an_estimated_strength_counts_as_taken_from_the_data():
+    notes = " ".join(run_study({"algorithm": ["mocha", "trace-norm"]}, **SMALL).notes)
+    assert "For trace-norm, the strength is an untuned default" in notes
+
+
+def test_laplacian_learns_its_strength_in_a_study_as_in_a_single_run():
+    study = run_study({"algorithm": ["laplacian", "laplacian:strength=auto"], "screen": ["none", "median"]}, **SMALL)
+    errors = study.runs.groupby("algorithm")["test_rmse"].apply(list)
+    assert errors["laplacian"] == errors["laplacian:strength=auto"]
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+@pytest.mark.parametrize(("test_sets", "label"), [(["own"], "empirical-bayes"), (["own", "common"], "default")])
+def test_the_row_of_an_unnamed_method_names_it_if_all_cells_have_the_same(test_sets, label):
+    study = run_study({"byzantine": [0, 1], "test_set": test_sets}, **SMALL)
+    assert set(study.runs["algorithm"]) == {label}
 
 
 @pytest.mark.parametrize(("link", "advice"), [(None, "add --tune"), ("drop=0.3", "list several strengths")])
 def test_tuning_is_advised_only_where_it_can_run(link, advice):
-    study = run_study({"algorithm": ["laplacian", "laplacian:strength=auto"]}, link=link, **SMALL)
+    study = run_study({"algorithm": ["joint-sparse", "laplacian:strength=auto"]}, link=link, **SMALL)
     assert advice in " ".join(study.notes)
 
 

@@ -37,14 +37,14 @@ def test_a_lost_seed_changes_the_baseline_of_its_cell_only(setting):
     assert tabulate(setting, has_failed=False).cells[("alone",), ""].mean == 3
 
 
-def test_the_figure_has_paired_ratios_with_their_seeds():
+def test_the_figure_has_paired_ratios_with_their_intervals():
     (axes,) = make_figure(tabulate("topology"), 1).axes
-    intervals, seeds, _ = axes.collections
+    (intervals,) = axes.collections
     ratio = RATIOS @ BASELINES / BASELINES.sum()
     gradient = np.array([1, -ratio]) / BASELINES.mean()
     error = np.sqrt(gradient @ np.cov(RATIOS * BASELINES, BASELINES) @ gradient / 3)
     np.testing.assert_allclose(intervals.get_segments()[0][:, 0], t.interval(0.95, 2, ratio, error))
-    np.testing.assert_allclose(seeds.get_offsets()[:, 0], RATIOS)
+    assert axes.containers[0].lines[0].get_xdata()[0] == pytest.approx(ratio)
     assert 0.7 < axes.get_xlim()[0] < 0.8 < 1 < axes.get_xlim()[1] < 1.1
 
 
@@ -74,5 +74,5 @@ def test_a_disconnected_first_draw_fails_only_its_run(screen):
 
 
 def test_a_later_draw_stands_for_a_cell_whose_first_is_disconnected():
-    cell = {"topology": "erdos-renyi:p=0.35", "ranks": 6, "algorithm": "laplacian"}
+    cell = {"topology": "erdos-renyi:p=0.35", "ranks": 6, "algorithm": "laplacian:strength=1"}
     assert choose_solvers([cell, cell | {"screen": "median"}])["laplacian"]["solver"] == "gradient"

@@ -72,7 +72,8 @@ def test_conditions_become_headings_before_a_table_breaks():
 
 def test_notes_that_do_not_change_the_reading_are_printed_only_if_no_file_has_them(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    options = "--ranks 6 --topology complete --rounds 5 --algorithm laplacian:strength=1 --screen trimmed-mean --attack gaussian"
+    options = "--ranks 6 --topology complete --rounds 5 --algorithm laplacian:strength=1 --screen trimmed-mean"
+    options += " --attack gaussian"
     study = dmtl("study", *options.split(), "--over=byzantine=0,3", "--seeds=1", "--jobs=1", "--out=study")
     notes = tmp_path / "study" / "table-notes.txt"
     assert "All notes are in study/table-notes.txt." in study.stdout

@@ -32,6 +32,7 @@ def test_the_average_keeps_its_step_size_and_a_note_says_how_to_equal_a_function
     function = f"{tmp_path / 'mine.py'}:mean"
 
     def compare_screens(**options):
+        options["equal_screens"] = False
         study = dmtl.run_study({"screen": ["average", function]}, topology="complete", seeds=1, **settings, **options)
         return study.runs.groupby("screen").loss.mean(), find_advised_method(study)
 
@@ -53,7 +54,8 @@ def test_a_note_says_how_to_give_all_cells_one_penalty_parameter(method, setting
 
 
 def test_other_data_need_no_equal_step_size():
-    study = dmtl.run_study({"data": ["synthetic:features=2", "synthetic:features=9"]}, ranks=4, rounds=3, seeds=1)
+    over = {"data": ["synthetic:features=2", "synthetic:features=9"]}
+    study = dmtl.run_study(over, algorithm="diffusion", topology="ring", ranks=4, rounds=3, seeds=1)
     assert "differ in step_size" in " ".join(study.notes)
     assert "make them equal" not in " ".join(study.notes)
 

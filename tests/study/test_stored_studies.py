@@ -138,7 +138,7 @@ def test_a_repetition_that_differs_is_drawn_only_for_another_release_and_says_so
         printed = call(f"report {folder} --plot {kind} --html --out figures-{folder}")
         page = Path(f"figures-{folder}/study.html").read_text()
         assert ("Today's rules drew" in printed) == ("s rules drew" in page) == (folder == "differing")
-        assert "An earlier release computed this study" in page
+        assert "An earlier release (dmtl 0.22.0) computed this study" in page
         assert read_files(folder) == files
 
 
