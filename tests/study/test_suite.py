@@ -50,7 +50,7 @@ def test_a_file_names_the_suite_and_no_attack_runs_twice(text, tmp_path):
     ],
 )
 def test_the_value_none_also_leaves_out_what_a_settings_file_states(setting, stated, kept, tmp_path):
-    (tmp_path / "run.toml").write_text(tomli_w.dumps(SMALL | stated))
+    (tmp_path / "run.toml").write_text(tomli_w.dumps(SMALL | stated | {"algorithm": "diffusion"}))
     options = ("--over", f"{setting}=none", "--seeds", "1", "--jobs", "1", "--out", str(tmp_path / "study"))
     assert dmtl("study", "--config", str(tmp_path / "run.toml"), *options).code == 0
     errors = pd.read_csv(tmp_path / "study/results.csv").query(f"{name_setting(setting)} == 'none'").test_rmse
@@ -106,7 +106,7 @@ def test_the_axis_holds_the_intervals_of_three_seeds(study):
 def test_varied_attackers_gain_a_column_without_any_and_a_log_shows_progress(tmp_path, monkeypatch):
     monkeypatch.setattr(runs, "_PROGRESS_SECONDS", 0)
     options = [f"--{name}={value}" for name, value in (SMALL | {"out": tmp_path, "seeds": 1, "jobs": 1}).items()]
-    done = dmtl("study", *options, "--over", "attack=standard", "--over", "byzantine=1")
+    done = dmtl("study", *options, "--algorithm=diffusion", "--over", "attack=standard", "--over", "byzantine=1")
     assert "finished run 2 of" in done.stderr
     head, _, row, *_ = done.stdout.splitlines()
     assert head.split() == ["algorithm", "byzantine=0", "byzantine=1"]

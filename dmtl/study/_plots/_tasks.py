@@ -37,9 +37,12 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     panels = defaultdict[str, dict[str, list[Result]]](lambda: defaultdict(list))
     for run in sweep.included:
         if not is_local(run):
-            panel = ", ".join(f"{name} {run.settings[name]}" for name in varied if name not in line_settings)
+            conditions = [name for name in varied if name not in (*line_settings, *run.idle_settings)]
+            panel = ", ".join(f"{name} {run.settings[name]}" for name in conditions)
             baseline = local_ranks.get(_list_conditions(run)) or run.alone
-            panels[panel][", ".join(run.settings[name] for name in line_settings)].append(run._replace(alone=baseline))
+            line_runs = panels[panel][", ".join(run.settings[name] for name in line_settings)]
+            if all(other.seed != run.seed for other in line_runs):
+                line_runs.append(run._replace(alone=baseline))
     if len(panels) > MAX_PANELS:
         raise ConfigError(f"the figure tasks would have {len(panels)} panels. Choose at most {MAX_PANELS} by --where.")
     records: Records = []

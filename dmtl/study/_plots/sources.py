@@ -267,12 +267,17 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
     )
     is_other = is_other_release(grid.release)
     sources = []
+    drawn_runs: set[tuple[str, str, int]] = set()
     for result in results:
         if layout.includes(result):
-            panel = make_label(result, [name for name in grid.over if name not in rows and len(grid.over[name]) > 1])
+            omitted = (*rows, *result.idle_settings)
+            panel = make_label(result, [name for name in grid.over if name not in omitted and len(grid.over[name]) > 1])
             losses = [metrics.get("loss") for _, metrics in sorted(result.ranks.items())]
             settings = grid.settings.get(result.key, {})
             line = make_label(result, rows)
+            if (panel, line, result.seed) in drawn_runs:
+                continue
+            drawn_runs.add((panel, line, result.seed))
             sources.append(
                 Source(
                     panel,
