@@ -8,8 +8,10 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.algorithms.wrappers._search_record import Search
 from dmtl.experiment.config import parse_config
 from dmtl.results.report.reader import read_run
+from dmtl.study._tuning import _describe_chosen_values
 from dmtl.study.runs import read_stored_runs
 from tests.support import commands
 
@@ -141,3 +143,18 @@ def test_a_study_equalises_an_own_screen_and_misses_the_runs_without_attack(scre
         is_own,
         is_own,
     )
+
+
+def test_many_chosen_values_become_their_range():
+    values = ("strength=3", "strength=0.2", "strength=10", "strength=3")
+    losses = dict.fromkeys(("strength=10", "strength=3", "strength=0.2", "strength=0.1"), 1.0)
+    searches = [Search(value, losses) for value in values]
+    assert _describe_chosen_values(searches, 4) == "strength=0.2 to 10 (edge)"
+    assert _describe_chosen_values(searches[:1], 2) == "strength=3 in 1 of 2 runs"
+
+
+def test_a_budget_of_bytes_gets_a_mark_and_no_advice_to_add_rounds():
+    options = OPTIONS | {"tune": "step_size=0.01:0.02", "seeds": 1}
+    study = dmtl.run_study({"algorithm": ["diffusion"]}, stop="bytes=1kB", **options)
+    assert "not converged" in " ".join(study.notes)
+    assert "--rounds" not in " ".join(study.warnings)

@@ -215,3 +215,12 @@ def test_twelve_ranks_are_a_graph_with_the_names_of_their_tasks():
     axes = drawing._draw_learned_structure("trust", {("", ""): [make_course(12, 1.0)]}, set(), 3.3)[0].axes[0]
     assert not axes.images
     assert {text.get_text() for text in axes.texts} == {f"site{rank}" for rank in range(12)}
+
+
+def test_runs_without_attackers_have_one_panel(tmp_path):
+    over = {"algorithm": ["diffusion", "pdmm"], "byzantine": [0, 1], "attack": ["ipm", "sign-flip"]}
+    study = package.run_study(over, out=tmp_path, **SMALL | {"rounds": 2, "seeds": 1})
+    panels = ["byzantine 0", "byzantine 1, attack ipm", "byzantine 1, attack sign-flip"]
+    assert study.summary(kind="tasks")["panel"].unique().tolist() == panels
+    assert not dmtl("report", str(tmp_path), "--plot", "convergence").code
+    assert pd.read_csv(tmp_path / "convergence.csv")["panel"].nunique() == len(panels)
