@@ -158,3 +158,14 @@ def test_a_budget_of_bytes_gets_a_mark_and_no_advice_to_add_rounds():
     study = dmtl.run_study({"algorithm": ["diffusion"]}, stop="bytes=1kB", **options)
     assert "not converged" in " ".join(study.notes)
     assert "--rounds" not in " ".join(study.warnings)
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_the_final_run_takes_no_longer_step_than_its_trials():
+    """On this seed, the default step on all rows is more than twice that on the rows of the trials."""
+    options = {"data": "exam", "tasks": "0-5", "screen": "median", "rounds": 10, "seed": 1}
+    tuned, plain = (
+        dmtl.simulate("complete", algorithm="ditto:strength=5", tune=tune, **options).history["test_rmse"][-1].mean()
+        for tune in ("step_size@5", "")
+    )
+    assert tuned < 1.05 * plain
