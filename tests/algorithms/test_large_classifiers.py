@@ -1,0 +1,75 @@
+"""The shortcuts of classifiers with many rows, against the exact computations that they replace."""
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl._mixed import scaled_classifier
+from dmtl.algorithms._empirical_bayes import rows
+from dmtl.algorithms.coupled import _adaptive, _posteriors
+from dmtl.algorithms.wrappers._personalised import posterior
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+
+
+def write_table(folder, classes, offset=0.0, count=1600):
+    """Write four tasks whose 60 columns share a few strong factors, which slows down plain gradient steps."""
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(count, 5)) @ rng.normal(size=(5, 60)) + 0.5 * rng.normal(size=(count, 60))
+    y = (0.3 * x @ rng.normal(size=(60, classes)) + rng.gumbel(size=(count, classes))).argmax(axis=1)
+    np.savez(folder / "table.npz", X=x + offset, y=y, task=np.arange(count) % 4)
+    return str(folder / "table.npz")
+
+
+def measure_losses(data, algorithm, **settings):
+    return np.array(dmtl.simulate(data=data, algorithm=algorithm, baseline=False, **settings).history["test_loss"][-1])
+
+
+def count_calls(monkeypatch, owner, name):
+    calls = []
+    function = getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *arguments: calls.append(1) or function(*arguments))
+    return calls
+
+
+@pytest.mark.parametrize("offset", [0.0, 1e7])
+def test_preconditioned_steps_reach_the_same_classifier_sooner(tmp_path, monkeypatch, offset):
+    data = write_table(tmp_path, 8, offset)
+    monkeypatch.setattr(scaled_classifier, "_MAX_ENTRIES", 0)
+    minimise = rows.minimise_from_zero
+    calls = []
+
+    def count_steps(objective, *arguments, **settings):
+        return minimise(lambda point: calls.append(1) or objective(point), *arguments, **settings)
+
+    monkeypatch.setattr(rows, "minimise_from_zero", count_steps)
+    exact_losses = measure_losses(data, "local:best=true", standardise="none")
+    exact_count = len(calls)
+    monkeypatch.setattr(rows, "_MANY_ENTRIES", 0)
+    np.testing.assert_allclose(measure_losses(data, "local:best=true", standardise="none"), exact_losses, rtol=5e-3)
+    assert 0 < len(calls) - exact_count < exact_count / 2
+
+
+@pytest.mark.parametrize("unit", [1.0, 1e25])
+def test_single_precision_leaves_the_cross_validated_ridges_as_they_are(monkeypatch, unit):
+    rng = np.random.default_rng(0)
+    x = unit * rng.normal(size=(100, 60))
+    labels = np.eye(3)[x[:, :3].argmax(axis=1)]
+    modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
+    monkeypatch.setattr(scaled_classifier, "_MANY_COLUMNS", 100)
+    exact_modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
+    np.testing.assert_allclose(x @ modes[:, :-1], x @ exact_modes[:, :-1], atol=1e-2)
+
+
+@pytest.mark.parametrize("classes", [2, 4])
+def test_gossip_keeps_its_gain_with_fewer_searches_in_single_precision(tmp_path, monkeypatch, classes):
+    data = write_table(tmp_path, classes, count=4000)
+    calls = count_calls(monkeypatch, _posteriors._OfClasses, "_condition")
+    exact_loss = measure_losses(data, "gossip").mean()
+    exact_count = len(calls)
+    monkeypatch.setattr(_posteriors, "_MANY_PRODUCTS", 0)
+    monkeypatch.setattr(_adaptive, "LARGE_WORK", 0)
+    monkeypatch.setattr(posterior, "LARGE_WORK", 0)
+    loss = measure_losses(data, "gossip").mean()
+    assert len(calls) - exact_count < exact_count / 2
+    assert loss < 1.02 * exact_loss
