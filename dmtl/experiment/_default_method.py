@@ -83,7 +83,8 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     if word == "primal-dual":
         if loss == "hinge":
             return {"name": "mocha"}, "it works on the dual of this loss"
-        if config.tune or config.personalise or not (has_likelihood and (features <= MAX_FEATURES or can_seal)):
+        needs_models = config.tune or config.personalise or config.start_from
+        if needs_models or not (has_likelihood and (features <= MAX_FEATURES or can_seal)):
             return {"name": "pdmm"}, "'empirical-bayes' does not take these tasks or options"
         if is_common and not (config.asynchronous or facts.network.conditions.link.age):
             return {"name": "pdmm"}, "one common model is the aim"
@@ -98,13 +99,15 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     if config.stream:
         from dmtl.experiment._planner.streams import find_obstacle_to_filters  # Other runs need not load it.
 
-        return {"name": "resilient-mtl"} if find_obstacle_to_filters(config, facts) else _AUTO, "the rows are a stream"
+        can_filter = not (config.start_from or find_obstacle_to_filters(config, facts))
+        return _AUTO if can_filter else {"name": "resilient-mtl"}, "the rows are a stream"
     is_directed = facts.network.topology.directed
     if is_directed and has_likelihood:
         return _AUTO, "the graph is directed"
     reasons_to_gossip = {
         "the tasks may differ": word == "gossip",
         "a screen, --tune or --personalise was given": is_stated(config, "screen") or config.tune or config.personalise,
+        "it continues the models of --start-from": config.start_from,
         "the loss has no likelihood": not has_likelihood,
         "the tasks have the same rows": config.shared_rows,
     }

@@ -12,6 +12,7 @@ from dmtl.experiment.config import hash_config, is_stated, parse_config, to_toml
 from dmtl.experiment.settings import combine_settings
 from dmtl.formats.studies import migrate_grid
 from tests.support import commands
+from tests.support.runs import final
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -265,3 +266,17 @@ def test_only_a_fit_warns_of_constant_columns():
     options = ["--target=y", "--task=site", "--algorithm=empirical-bayes"]
     assert "constant within" not in commands.dmtl("run", "--data=rows.csv", *options).stderr
     assert "constant within" in " ".join("".join(commands.dmtl("fit", "rows.csv", *options, "--folds=0")[1:]).split())
+
+
+@pytest.mark.parametrize("options", [{}, {"algorithm": "primal-dual"}, {"stream": 2}, DIRECTED])
+def test_the_chosen_method_continues_the_models_of_an_earlier_run(options):
+    final_models = []
+    for rounds in (1, 20):
+        earlier = {"algorithm": "diffusion", "rounds": rounds, "out": f"earlier-{rounds}"}
+        assert commands.dmtl("run", *to_flags(BASE | earlier)).code == 0
+        later = {**options, "start_from": earlier["out"], "out": f"later-{rounds}"}
+        done = commands.dmtl("run", *to_flags(BASE | later))
+        assert done.code == 0, done.stderr
+        assert "no effect" not in done.stderr
+        final_models.append(final(Path(later["out"]), 0)["model.x"])
+    assert not np.array_equal(*final_models)
