@@ -63,7 +63,7 @@ def test_tasks_learn_from_each_other_and_each_has_its_own_model(kind):
 def test_tasks_reach_the_estimator_through_pipelines_and_searches():
     x, y, tasks = schools()
     with sklearn.config_context(enable_metadata_routing=True):
-        network = dmtl.MultiTaskRegressor("laplacian", topology="complete")
+        network = dmtl.MultiTaskRegressor("laplacian:strength=1", topology="complete")
         for ask in (network.set_fit_request, network.set_predict_request, network.set_score_request):
             ask(tasks=True)
         whole = pipeline.make_pipeline(preprocessing.StandardScaler(), network)

@@ -222,7 +222,8 @@ def test_a_later_run_in_the_folder_does_not_inherit_the_errors_of_a_fit():
     draw_sites(4).to_csv("table.csv", index=False)
     dmtl.fit("table.csv", "dose", "site", folds=2, out="model")
     data = "table.csv,target=dose,task=site,drop=ward"
-    assert command("run", "-q", "--data", data, "--rounds", "3", "--out", "model", "--overwrite").code == 0
+    options = "--algorithm diffusion --rounds 3 --out model --overwrite"
+    assert command("run", "-q", "--data", data, *options.split()).code == 0
     summary = dmtl.load("model").summary()
     assert summary.validation is None
     assert "The method diffusion gave no population effects" in summary.notes[0]

@@ -120,7 +120,7 @@ def test_models_of_shifted_features_do_not_predict():
 
 def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
     arrays = [(rows, rows @ [2, -1] + 5) for rows in np.random.default_rng(0).normal(size=(5, 30, 2))]
-    result = dmtl.simulate("complete", arrays, "laplacian", byzantine=[4], test=0.3, rounds=5)
+    result = dmtl.simulate("complete", arrays, "laplacian:strength=1", byzantine=[4], test=0.3, rounds=5)
     errors = result.history["test_rmse"]
     printed = repr(result).partition("mean test RMSE of 4 honest ranks: ")[2].split()[0]
     assert float(printed) == pytest.approx(errors[-1, :4].mean(), rel=0.005)

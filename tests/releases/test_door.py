@@ -172,7 +172,7 @@ def test_a_planner_that_replaces_the_stored_graph_cannot_continue_the_run(monkey
 
     from dmtl.cli import start
 
-    _crashed("run", f"{DRAWN} {STEP} --rounds 23")
+    _crashed("run", f"{DRAWN} {STEP} --topology ring --rounds 23")
     backdate("run")
     plan = start.plan_for_runner
     monkeypatch.setattr(

@@ -255,7 +255,8 @@ def test_a_finished_run_is_reported_and_its_models_are_used(enter, release):
         np.testing.assert_allclose(trained.predict(ROWS, task="s10"), known(release)["predictions"])
     # The same errors on the same rows need the right model, task and scale.
     data = "file:sites.csv,task=site" + ",by_type=true" * (release == FIRST)
-    ran("run", "--data", data, "--test", "0.25", "--start-from", "finished", "--rounds", "1", "--out", "next")
+    options = "--algorithm diffusion --test 0.25 --start-from finished --rounds 1 --out next"
+    ran("run", "--data", data, *options.split())
     first = package.load("next").history.query("round == 0").set_index("task")["test_rmse"]
     np.testing.assert_allclose(first[list(SITES)], trained.table()["test_rmse"][list(SITES)])
     assert contents("finished") == before

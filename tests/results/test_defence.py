@@ -17,7 +17,7 @@ from dmtl.results._defence_table import Defence, RankWeight
 from tests.support.commands import dmtl
 
 COMMON = ["--data", "synthetic:rows=30,features=3", "--topology", "complete", "--ranks", "8", "--byzantine", "2,"]
-LAPLACIAN = ["--algorithm", "laplacian", "--rounds", "8"]
+LAPLACIAN = ["--algorithm", "laplacian:strength=1", "--rounds", "8"]
 AUTO = ["--algorithm", "auto"]
 FAR = ["--attack", "constant:value=100"]
 
@@ -195,7 +195,7 @@ def make_tasks(ranks):
 def test_one_message_between_two_evaluations_counts_although_its_effect_has_faded():
     tasks = make_tasks(4)
     attacked, silent = (
-        simulate("ring", tasks, "laplacian", byzantine={0: attack}, rounds=600, every=600)
+        simulate("ring", tasks, "laplacian:strength=1", byzantine={0: attack}, rounds=600, every=600)
         for attack in (OneBlow(), "silent")
     )
     np.testing.assert_allclose(attacked.models[1:], silent.models[1:], atol=1e-4)
@@ -209,7 +209,7 @@ def test_one_message_between_two_evaluations_counts_although_its_effect_has_fade
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_two_captured_ranks_among_forty_decide_the_verdict():
     settings = {"screen": "centred-clipping:tau=1", "byzantine": {0: "constant:value=1e6"}, "rounds": 2, "force": True}
-    defence = simulate("ring", make_tasks(40), "laplacian", **settings).defence
+    defence = simulate("ring", make_tasks(40), "laplacian:strength=1", **settings).defence
     assert [one.rank for one in defence.ranks[1:] if one.influence.shift > 0.1] == [1, 39]
     assert defence.verdict != "stopped"
     assert re.search(r"rank (1|39), with 1 of 2 neighbours Byzantine", defence.sentence)

@@ -55,7 +55,16 @@ def test_a_run_without_test_rows_says_where_its_results_are(tmp_path, monkeypatc
 
 def test_a_run_that_makes_the_models_worse_says_so_at_its_end_and_in_its_report(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    attack = ("--topology", "complete", "--byzantine", "1", "--attack", "gaussian:sigma=100")
+    attack = (
+        "--algorithm",
+        "diffusion",
+        "--topology",
+        "complete",
+        "--byzantine",
+        "1",
+        "--attack",
+        "gaussian:sigma=100",
+    )
     printed = dmtl("run", *DATA, *attack, "--out", "open").stderr
     (run,) = json.loads(dmtl("report", "open", "--json").stdout)["runs"]
     losses = run["series"]["loss"]
@@ -95,11 +104,18 @@ def test_the_figure_of_the_twin_is_the_headline_of_that_run(loss, tmp_path, monk
     assert read_figure(attacked, "without attack") == read_figure(silent, "without attack") == honest_error
 
 
-def test_the_bare_run_says_why_it_loses_and_its_advice_gains(tmp_path, monkeypatch):
+def test_the_bare_run_gains_and_needs_no_advice(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     bare = dmtl("run").stderr
-    assert "fits one model to 3 clusters" in bare
-    advised = dmtl("run", *re.search(r"Try (--\S+ \w+)", bare)[1].split()).stderr
+    assert read_figure(bare, "mean test") < 0.95 * read_figure(bare, "learning alone")
+    assert "Try" not in bare
+
+
+def test_one_common_model_says_why_it_loses_and_its_advice_gains(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    common = dmtl("run", "--algorithm", "diffusion", "--topology", "ring").stderr
+    assert "fits one model to 3 clusters" in common
+    advised = dmtl("run", *re.search(r"Try (--\S+ \w+)", common)[1].split()).stderr
     assert read_figure(advised, "mean test") < 0.9 * read_figure(advised, "learning alone")
 
 

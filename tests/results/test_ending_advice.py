@@ -14,7 +14,7 @@ def run(options, folder):
 
 
 def test_a_short_run_of_gossip_is_advised_more_rounds_and_the_automatic_strength(tmp_path):
-    output = run("--data produc --tasks 0-5 --algorithm laplacian --screen median --rounds 12", tmp_path)
+    output = run("--data produc --tasks 0-5 --algorithm laplacian:strength=1 --screen median --rounds 12", tmp_path)
     assert "Try more --rounds. Try --algorithm laplacian:strength=auto" in output
 
 

@@ -111,7 +111,7 @@ def test_diffusion_says_by_how_much_its_models_differ(run):
     models = np.array([state.x for state in result.states])
     line = f"models differ: they lie about {np.linalg.norm(models - models.mean(0)) / np.linalg.norm(models):.0%} of"
     assert line in " ".join(str(result).split())
-    assert line in run("--data synthetic --ranks 8 --rounds 30")
+    assert line in run("--data synthetic --ranks 8 --algorithm diffusion --topology ring --rounds 30")
     assert "models differ" in str(dmtl.simulate("ring", quadratics(8), "diffusion", rounds=30))
     exact = dmtl.simulate("ring", data="synthetic", ranks=8, algorithm="pdmm").models
     assert np.linalg.norm(exact - exact.mean(0)) < 1e-3 * np.linalg.norm(exact)

@@ -18,7 +18,7 @@ from dmtl.results.folder import EventLog
 from tests.support.commands import dmtl
 from tests.support.shortcuts import find_run_members
 
-SMALL = ("run", "-q", "--data", "synthetic:rows=12,features=3")
+SMALL = ("run", "-q", "--data", "synthetic:rows=12,features=3", "--algorithm", "diffusion")
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +27,7 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
 
 
 def test_a_run_writes_configuration_graph_events_and_final_states(tmp_path):
-    flags = ("--ranks", "4", "--rounds", "30", "--byzantine", "1,", "--attack", "silent")
+    flags = ("--ranks", "4", "--topology", "ring", "--rounds", "30", "--byzantine", "1,", "--attack", "silent")
     assert dmtl(*SMALL, *flags, "--name", "first") == (0, "", "")
     (folder,) = (tmp_path / "runs").iterdir()
     assert folder.name.startswith("first-")

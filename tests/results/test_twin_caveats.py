@@ -39,7 +39,7 @@ def draw_sites():
     ],
 )
 def test_false_scales_are_named_if_only_the_attacked_run_has_them(options, is_said, tmp_path):
-    printed = print_run(options, tmp_path)
+    printed = print_run(f"--algorithm diffusion {options}", tmp_path)
     assert ("dmtl: the comparison includes the attackers' false scales" in printed) is is_said
     assert ("false scales" in read_defence(tmp_path).sentence) is is_said
     assert "as given" not in printed
@@ -47,7 +47,11 @@ def test_false_scales_are_named_if_only_the_attacked_run_has_them(options, is_sa
 
 @pytest.mark.parametrize(
     ("options", "is_slower"),
-    [("laplacian", True), ("laplacian:solver=gradient", False), ("laplacian --screen median", False)],
+    [
+        ("laplacian:strength=1", True),
+        ("laplacian:strength=1,solver=gradient", False),
+        ("laplacian:strength=1 --screen median", False),
+    ],
 )
 def test_the_twins_line_names_its_solver_if_an_honest_run_takes_a_faster_one(options, is_slower, tmp_path):
     first_output = print_run(f"--algorithm {options}", tmp_path / "attacked")
@@ -68,7 +72,7 @@ def test_sites_that_the_user_has_poisoned_are_judged_by_a_silent_twin(form):
         "objects": {"tasks": [SquaredError(x, y) for x, y in sites], "algorithm": "diffusion:step_size=0.1"},
         "frame": {"data": table, "target": "y", "task": "site"},
     }[form]
-    job = {"byzantine": [6, 7], "attack": "stale", "rounds": 30, **rows}
+    job = {"algorithm": "diffusion", "byzantine": [6, 7], "attack": "stale", "rounds": 30, **rows}
     honest, silent = (dmtl.simulate("complete", **job, **twin).defence for twin in ({}, {"twin": "silent"}))
     assert (honest.twin, honest.harm, silent.twin, silent.harm) == ("honest", "none", "silent", "harmful")
     assert honest.sentence.endswith('rows as given; if you poisoned them, set twin="silent"')
@@ -76,7 +80,7 @@ def test_sites_that_the_user_has_poisoned_are_judged_by_a_silent_twin(form):
 
 
 def test_arrays_take_false_scales_and_can_do_without_a_twin():
-    job = {"tasks": draw_sites(), "byzantine": [7], "screen": "median", "rounds": 3}
+    job = {"tasks": draw_sites(), "algorithm": "diffusion", "byzantine": [7], "screen": "median", "rounds": 3}
     false_scales = dmtl.simulate("complete", **job, truthful_scales=False, twin=False)
     assert false_scales.defence.verdict == "unknown"
     assert not np.allclose(false_scales.models, dmtl.simulate("complete", **job).models)

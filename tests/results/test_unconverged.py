@@ -57,7 +57,8 @@ def test_simulate_logs_that_the_given_rounds_were_too_few(caplog):
 
 def test_warnings_judge_the_personalised_models(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    attacked = "--ranks 6 --algorithm laplacian --byzantine 1,3 --attack gaussian:100 --screen median --rounds 30"
+    attacked = "--ranks 6 --topology ring --algorithm laplacian:strength=1 --byzantine 1,3 --attack gaussian:100"
+    attacked += " --screen median --rounds 30"
     for option in ("--personalise", "--no-personalise"):
         said = dmtl("run", *attacked.split(), option, "--out", option[2:]).stderr + dmtl("report", option[2:]).stderr
         assert ("untrained" in said) == (option == "--no-personalise")

@@ -22,7 +22,9 @@ SMALL = {"data": "synthetic:clusters=1,rows=30,features=3", "ranks": 5, "byzanti
 
 
 def simulate(**settings):
-    return dmtl.simulate("complete", **SMALL | {"algorithm": "laplacian", "screen": "median", "rounds": 5} | settings)
+    return dmtl.simulate(
+        "complete", **SMALL | {"algorithm": "laplacian:strength=1", "screen": "median", "rounds": 5} | settings
+    )
 
 
 def plan(**settings):
@@ -181,7 +183,7 @@ def test_only_a_method_that_uses_nothing_but_the_aggregate_has_the_guarantee_of_
     ],
 )
 def test_warnings_and_guarantee_agree(settings, has_guarantee):
-    run = plan(**settings)
+    run = plan(algorithm="diffusion", **settings)
     assert run.warnings
     assert bool(run.guarantee) == has_guarantee != bool(BEYOND_GUARANTEE.intersection(map(find_kind, run.warnings)))
 
