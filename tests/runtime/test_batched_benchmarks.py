@@ -25,7 +25,7 @@ BASE = {
     "data": "synthetic:rows=20,features=3",
     "ranks": RANKS,
     "topology": "barabasi-albert:m=3",
-    "algorithm": "laplacian",
+    "algorithm": "laplacian:strength=1",
     "rounds": 12,
     "force": True,
 }

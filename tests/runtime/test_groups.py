@@ -33,7 +33,7 @@ KINDS = {
     "directed": {"topology": "exponential:directed=true", "weights": "uniform"},
 }
 BATCHED = {
-    "one message for all": {"algorithm": "laplacian", "screen": "median"},
+    "one message for all": {"algorithm": "laplacian:strength=1", "screen": "median"},
     "a message for each neighbour": {"algorithm": "pdmm"},
     "no message": {"algorithm": "local"},
     "attackers that send first": KINDS["attackers that send first"],

@@ -71,7 +71,7 @@ def test_a_long_batch_is_cut(monkeypatch):
     assert [batch.rounds for batch in compare(network(lattice(30), Diffusion(0.1), TASKS), 3)] == [3, 3, 3]
 
 
-@pytest.mark.parametrize("method", ["laplacian", "diffusion", "trace-norm"])
+@pytest.mark.parametrize("method", ["laplacian:strength=1", "diffusion", "trace-norm"])
 def test_a_whole_run_with_edge_weights_and_its_own_end_is_that_of_single_nodes(method):
     graph = lattice(10)
     nx.set_edge_attributes(graph, {edge: 1.0 + at % 2 for at, edge in enumerate(graph.edges)}, "weight")
@@ -150,7 +150,7 @@ def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, 
 @pytest.mark.parametrize(
     ("settings", "batched"),
     [
-        ({"algorithm": "laplacian"}, 1.0),
+        ({"algorithm": "laplacian:strength=1"}, 1.0),
         ({"algorithm": "joint-sparse", "data": "synthetic:features=4,rows=16,classes=2"}, 0.8),  # Newton steps branch
         ({"algorithm": "diffusion", "tune": "l2=1:0.1"}, 0.5),
         ({"algorithm": "laplacian:solver=gradient", "tune": "strength=1:0.1", "agreement": "trusting"}, 0.5),
@@ -167,7 +167,9 @@ def test_settings_are_tried_in_batches_with_the_bits_of_single_nodes(settings, b
 def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
     def train():
         planned = plan(
-            parse_config({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4})
+            parse_config(
+                {"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian:strength=1", "rounds": 4}
+            )
         )
         nodes = planned.nodes(range(70))
         return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=node_batches.start_nodes(nodes))]

@@ -101,7 +101,12 @@ def test_a_quiet_rank_and_all_but_the_first_print_nothing(capsys, monkeypatch, w
     assert shown(capsys, monkeypatch, **who) == []
 
 
-PERSONALISED = {"data": "synthetic:features=3", "algorithm": "laplacian", "screen": "median", "personalise": True}
+PERSONALISED = {
+    "data": "synthetic:features=3",
+    "algorithm": "laplacian:strength=1",
+    "screen": "median",
+    "personalise": True,
+}
 
 
 def test_an_estimate_without_the_last_step_says_so(capsys, monkeypatch):

@@ -33,7 +33,7 @@ ENTER = (sys.executable, hosts.__file__, "enter")
 HERE = "sh -c 'exec sh -c \"$1\"'"
 """an agent that runs every host on this machine"""
 TABLE = ("--data", "file:rows.csv,task=clinic,target=dose")
-RUN = ("--algorithm", "laplacian", "--topology", "complete", "--out", "run")
+RUN = ("--algorithm", "laplacian:strength=1", "--topology", "complete", "--out", "run")
 SLOWLY = ("--rounds", str(ENDLESS), "--pace", "0.02", "--eval-every", "5")
 
 

@@ -10,7 +10,7 @@ from tests.support.commands import dmtl
 from tests.support.runs import check_equal
 
 SMALL = ["-q", "--data", "synthetic:rows=20,features=3", "--force", "--eval-every", "4"]
-GOSSIP = ["--algorithm", "laplacian", "--screen", "median", "--rounds", "12"]
+GOSSIP = ["--algorithm", "laplacian:strength=1", "--screen", "median", "--rounds", "12"]
 RUNS = {
     "rushing": [*GOSSIP, "--attack", "alie", "--link", "drop=0.1", "--compress", "bfloat16"],
     "poison": ["--algorithm", "pdmm", "--rounds", "12", "--poison", "noise-features"],
