@@ -221,11 +221,12 @@ def cluster(request, tmp_path) -> Cluster:
 
 def test_arguments_reach_the_ranks_unchanged_and_a_finished_run_is_not_queued_again(tmp_path):
     name = 'it\'s $HOME * \\ "here"\n#SBATCH --nodes=9'
-    cluster = Cluster(tmp_path, "slurm", "--name", name)
+    method = ("--algorithm", "diffusion")
+    cluster = Cluster(tmp_path, "slurm", *method, "--name", name)
     assert cluster.submit(ENDED) == 0
     assert cluster.queued_again() == 0
     folder, threads, *rest = cluster.launched()
-    arguments = [*DATA, "--out", "out dir", "--name", *name.splitlines(), "--checkpoint-every", "500"]
+    arguments = [*DATA, "--out", "out dir", *method, "--name", *name.splitlines(), "--checkpoint-every", "500"]
     assert (folder, threads, rest) == (str(Path.cwd()), "1", ["run", *arguments])
     assert (tmp_path / "ranks").read_text() == "-n 4\n"
     assert "nodes=9" not in directives(cluster.text.split("\ncd ")[0])
@@ -581,7 +582,7 @@ def test_a_container_has_its_own_mpi_on_one_node_and_that_of_the_cluster_on_seve
         ((), ("--transport", "simulated"), "--transport"),
         ((), ("--overwrite",), "--overwrite"),
         ((), ("--resume", "x"), "--resume"),
-        ((), ("--screen", "trimmed-mean:b=2"), "rank 0 has 2 in ring"),
+        ((), ("--topology", "ring", "--screen", "trimmed-mean:b=2"), "rank 0 has 2 in ring"),
         ((), ("--round", "3"), "No such option '--round'"),
         ((), ("report", "x"), "'report' is neither"),
         (("--array", "1"), ("study", "study.toml"), "--array is 1. It must be at least 2."),

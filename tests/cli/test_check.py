@@ -260,7 +260,8 @@ def test_memory_is_that_of_the_arrays_of_a_run():
         assert (
             measure_rank(planned, rank).state == sum(np.asarray(array).nbytes for array in arrays) + 8
         )  # 8: the round
-    memory = report("--dtype", "float32")["memory per rank (estimate, without Python and its libraries)"]
+    sections = report("--algorithm", "diffusion", "--topology", "ring", "--dtype", "float32")
+    memory = sections["memory per rank (estimate, without Python and its libraries)"]
     assert memory["mailbox"] == [(1 + 2 + 2) * 5 * 4] * 2
     parts = [memory[key][0] for key in ("mailbox", "state", "local_data")] + [memory["whole_data_set"]]
     assert memory["total"] == [sum(parts)] * 2
@@ -296,7 +297,7 @@ def test_time_varying_graphs_are_checked_for_connection(tmp_path):
 
 def test_the_report_has_the_data_of_the_run_and_does_not_load_mpi():
     before = "mpi4py.MPI" in sys.modules
-    sections = report("--ranks", "6", "--rounds", "7", "--screen", "trimmed-mean:b=2")
+    sections = report("--ranks", "6", "--topology", "ring", "--rounds", "7", "--screen", "trimmed-mean:b=2")
     run = sections["run"]
     assert (run["ranks"], run["rounds"], run["task"]["name"]) == (6, 7, "least-squares")
     assert (run["data_rows_per_rank"], run["training_rows_per_rank"], run["parameters"]) == (

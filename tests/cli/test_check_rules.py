@@ -61,7 +61,7 @@ def test_a_reason_that_holds_of_all_screens_is_given_once():
     assert sorted(verdicts["impossible"]) == sorted(
         name for name, one in verdicts.items() if isinstance(one, dict) and one["why"] == reason["hopeless"]
     )
-    text = CliRunner().invoke(cli, ["check", "--data", "synthetic:rows=20,features=4"]).output
+    text = CliRunner().invoke(cli, ["check", "--data", "synthetic:rows=20,features=4", "--topology", "ring"]).output
     assert text.count(reason["hopeless"]) == 2  # on the graph, and on the screens
 
 
@@ -97,7 +97,7 @@ def test_without_byzantine_ranks_and_without_b_one_at_any_place_is_assumed():
 
 
 def test_the_command_prints_why_a_ring_withstands_no_byzantine_rank():
-    small = ("check", "--data", "synthetic:rows=20,features=4")
+    small = ("check", "--data", "synthetic:rows=20,features=4", "--topology", "ring")
     text = CliRunner().invoke(cli, [*small, "--b", "1"]).output
     assert "connectivity 2 <= 2b = 2" in text
     assert "trimmed-mean impossible: needs 3 neighbours" in " ".join(text.split())

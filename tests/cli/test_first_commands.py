@@ -28,7 +28,7 @@ TABLE = "--data t.csv,target=effect,task=client,categories=onehot,missing=shrunk
     [
         ("--aggregator median --nodes=5 --graph star", "--screen median --ranks 5 --topology star"),
         ("--lr 0.01 --method laplacian -n 4", "--algorithm laplacian:step_size=0.01 --ranks 4"),
-        ("--learning_rate 0.01 --eval_every 2", "--algorithm diffusion:step_size=0.01 --eval-every 2"),
+        ("--learning_rate 0.01 --eval_every 2", "--algorithm diffusion:step_size=0.01 --screen auto --eval-every 2"),
         ("--data t.csv --target effect --task client", TABLE),
         ("--loss mlp --task=client --data t.csv --target effect --drop ward", f"{TABLE},drop=ward --loss mlp"),
         (f"{TABLE} --task mlp", f"{TABLE} --loss mlp"),

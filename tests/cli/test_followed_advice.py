@@ -117,7 +117,9 @@ def test_a_converged_pdmm_is_not_called_worse_than_untrained():
 
 
 def test_the_report_warns_of_a_pdmm_that_has_not_converged():
-    assert "not converged" in call("run --ranks 6 --rounds 30 --algorithm pdmm:rho=100 --out run").stderr
+    assert (
+        "not converged" in call("run --ranks 6 --topology ring --rounds 30 --algorithm pdmm:rho=100 --out run").stderr
+    )
     assert "had not converged" in call("report run").stderr
 
 
@@ -135,7 +137,7 @@ def test_a_pdmm_that_an_attack_has_ruined_gets_a_warning_without_twin_and_test_r
     [("--metric disagreement", "disagreement"), ("--metric gap", "test_rmse"), ("--html", "test_rmse")],
 )
 def test_a_study_prints_json_beside_its_figures(options, metric):
-    call("study --over topology=ring,complete --seeds 1 --rounds 3 --jobs 1 --out study")
+    call("study --algorithm diffusion --over topology=ring,complete --seeds 1 --rounds 3 --jobs 1 --out study")
     assert json.loads(call(f"report study {options} --json").stdout)["metric"] == metric
 
 
@@ -159,7 +161,8 @@ def test_the_report_of_a_run_says_that_it_has_no_formats():
 
 def test_the_help_of_a_study_lacks_the_options_that_it_refuses():
     page = call("study --help-all").stdout
-    assert [name for name in _RESERVED_SETTINGS if f"\n  --{name.replace('_', '-')} " in page] == ["out"]
+    listed = [name for name in _RESERVED_SETTINGS if f"\n  --{name.replace('_', '-')} " in page]
+    assert listed == ["out", "resume"]  # These two are the study's own.
 
 
 @pytest.mark.mpi

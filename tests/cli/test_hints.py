@@ -25,17 +25,10 @@ def run_command(text):
 
 
 def begin(capsys, **settings):
-    plan = dmtl.plan(dmtl.load({"ranks": 4, **settings}))
+    plan = dmtl.plan(dmtl.load({"ranks": 4, "algorithm": "diffusion", **settings}))
     console = start.Console(plan, SimpleNamespace(first=True), quiet=False)
     console.on_begin()
     return plan, console, capsys.readouterr().err
-
-
-def test_one_model_for_several_tasks_is_announced(capsys):
-    assert "one model for all tasks." in begin(capsys)[2]
-    assert "if they differ, try --algorithm auto" in begin(capsys, baseline=False)[2]
-    for settings in ({"algorithm": "laplacian"}, {"personalise": True}, {"partition": "iid"}):
-        assert "one model" not in begin(capsys, **settings)[2]
 
 
 def test_a_long_run_names_its_length_unless_the_user_has(capsys, monkeypatch):

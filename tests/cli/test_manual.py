@@ -123,11 +123,11 @@ def test_the_plain_list_counts_every_kind_and_fits_on_a_page():
 def test_the_same_three_methods_are_recommended_everywhere():
     assert list(RECOMMENDATIONS) == ["auto", "empirical-bayes", "laplacian:strength=auto"]
     common = [output("--help"), output("list"), output("list", "algorithms"), sys.modules["dmtl"].__doc__]
-    common.append(output("run", "--help"))
     for spec, purpose in RECOMMENDATIONS.items():
         for text in (*common, output("show", spec, "--kind", "algorithm")):
             assert f"{spec} {purpose}" in " ".join(re.sub(r"`|(?<=-)\n +", "", text).split())
     assert "'fit' analyses a table, whereas 'run' and 'study' compare methods." in common[0]
+    assert "Default: a defended one that suits the data" in " ".join(output("run", "--help").split())
 
 
 def test_attacks_are_listed_by_the_knowledge_that_they_declare():

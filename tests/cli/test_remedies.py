@@ -30,18 +30,24 @@ class Jump(Diffusion):
         ("--topology complete --screen trimmed-mean:b=1", "Raise b", ["Try", "edges"]),
         ("--topology hypercube --screen trimmed-mean:b=2", "Lower b or add edges", ["Try"]),
         ("--screen trimmed-mean:b=1", "Add edges", ["Lower"]),
-        ("--algorithm laplacian --screen median", "Try the topology", ["edges"]),
-        ("--algorithm laplacian --screen median --attack sleeper:t0=9", "Give an earlier round", ["topology"]),
+        ("--algorithm laplacian:strength=1 --screen median", "Try the topology", ["edges"]),
+        (
+            "--algorithm laplacian:strength=1 --screen median --attack sleeper:t0=9",
+            "Give an earlier round",
+            ["topology"],
+        ),
     ],
 )
 def test_an_attacked_run_prints_its_best_remedy(options, remedy, others, tmp_path):
-    text = dmtl(*f"run --ranks 8 --byzantine 2,6 --rounds 3 {options} --out".split(), str(tmp_path)).stderr
+    start = "run --ranks 8 --algorithm diffusion --topology ring --byzantine 2,6 --rounds 3"
+    text = dmtl(*start.split(), *options.split(), "--out", str(tmp_path)).stderr
     assert remedy in text
     assert not any(other in text for other in others)
 
 
-def test_a_plain_run_recommends_auto_once(tmp_path):
-    assert dmtl("run", "--out", str(tmp_path)).stderr.count("--algorithm auto") == 1
+def test_a_run_of_one_common_model_recommends_auto_once(tmp_path):
+    printed = dmtl("run", "--algorithm", "diffusion", "--topology", "ring", "--out", str(tmp_path)).stderr
+    assert printed.count("--algorithm auto") == 1
 
 
 @pytest.mark.parametrize("every", [1, 4])
