@@ -11,7 +11,7 @@ from tests.support.commands import dmtl
 
 RANKS = 4
 COMMON = f"--data synthetic:rows=20,features=3 --ranks {RANKS} --topology complete --eval-every 4"
-GOSSIP = "--algorithm laplacian:solver=gradient --rounds 12 --screen"
+GOSSIP = "--algorithm laplacian:strength=1,solver=gradient --rounds 12 --screen"
 RUNS = {
     "false scales": (f"{GOSSIP} trimmed-mean:b=1", "--attack alie --set truthful_scales=false"),
     "true scales": (f"{GOSSIP} median", "--attack sign-flip"),

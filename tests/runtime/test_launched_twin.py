@@ -120,6 +120,7 @@ def test_after_a_death_the_others_finish_without_a_verdict(launch, gate, tmp_pat
 def test_attackers_end_with_the_honest_ranks(backend, attackers, attack, rule, twin, launch, request, tmp_path):
     """By their own checks, the attackers of 'ipm' would never end, and those of 'gaussian' would end alone."""
     options = [*COMMON[1:], "--topology=complete", "--screen=median", "--rounds=200", "--seed=1", f"--stop={rule}"]
+    options += ["--algorithm=diffusion"]
     options += [f"--byzantine={attackers}", f"--attack={attack}", f"--set=twin={twin}", f"--out={tmp_path / 'job'}"]
     if backend == "launch":
         printed = finish(launch(*options))

@@ -30,7 +30,7 @@ def shown(
 ):
     now = [0.0]
     monkeypatch.setattr(start, "monotonic", lambda: now[0])
-    plan = dmtl.plan(dmtl.load({"ranks": 3, "rounds": 100, **settings}))
+    plan = dmtl.plan(dmtl.load({"ranks": 3, "algorithm": "diffusion", "rounds": 100, **settings}))
     console = start.Console(plan, SimpleNamespace(first=first), quiet)
     nodes = [plan.node(rank) for rank in range(held)]
     for round in range(begin, 101):

@@ -60,11 +60,11 @@ def test_a_loss_that_grows_without_bound_is_noticed_without_any_observer():
 
 
 def test_a_missed_goal_is_a_warning_of_its_own_category():
-    outcome = Runner(planned(stop="settled=1e-9")).run()
+    outcome = Runner(planned(algorithm="diffusion", stop="settled=1e-9")).run()
     assert outcome.unconverged.startswith("did not terminate within 12 rounds")
     with pytest.warns(FutureWarning, match="did not terminate"):
         outcome.warn(FutureWarning)
-    reached = Runner(planned(stop="settled=10%", rounds=500)).run()
+    reached = Runner(planned(algorithm="diffusion", stop="settled=10%", rounds=500)).run()
     assert (reached.reason, reached.unconverged) == ("goal", "")
 
 

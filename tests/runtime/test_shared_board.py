@@ -25,6 +25,7 @@ NETWORK = {
     "algorithm": "diffusion:step_size=0.01",
     "screen": "step-clipping",
     "topology": "complete",
+    "dtype": "float64",
     "rounds": 3,
     "force": True,
 }

@@ -15,7 +15,15 @@ RUNS = {
     "rushing": [*GOSSIP, "--attack", "alie", "--link", "drop=0.1", "--compress", "bfloat16"],
     "poison": ["--algorithm", "pdmm", "--rounds", "12", "--poison", "noise-features"],
     "sealed": ["--algorithm", "empirical-bayes:sealed=true", "--rounds", "12", "--attack", "forge"],
-    "directed": [*GOSSIP[2:], "--attack", "sign-flip", "--topology", "exponential:directed=true"],
+    "directed": [
+        *GOSSIP[2:],
+        "--algorithm",
+        "diffusion",
+        "--attack",
+        "sign-flip",
+        "--topology",
+        "exponential:directed=true",
+    ],
     "stop": [*GOSSIP, "--rounds", "400", "--poison", "noise-features", "--stop", "settled=5%"],
     "silent twin": [*GOSSIP, "--attack", "sign-flip", "--set", "twin=silent"],
 }
@@ -37,7 +45,7 @@ class Fragile(Average):
         return Average.__call__(self, *arguments)
 
 
-FRAGILE = [*GOSSIP, "--screen", f"{__name__}:Fragile", "--byzantine", "1,", "--attack", "silent"]
+FRAGILE = [*GOSSIP, "--topology", "ring", "--screen", f"{__name__}:Fragile", "--byzantine", "1,", "--attack", "silent"]
 
 
 def read_influences(folder):

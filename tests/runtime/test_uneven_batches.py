@@ -18,7 +18,9 @@ from tests.support.node_batches import compare, linear_tasks
 )
 def test_gradients_and_alie_stay_batched(settings, classes):
     tasks = linear_tasks(20, settings, lambda rank: 5 + 3 * rank, classes)
-    config = dmtl.load({"topology": "random-regular:d=10", "byzantine": 8, "attack": "alie", "rounds": 4})
+    config = dmtl.load(
+        {"algorithm": "diffusion", "topology": "random-regular:d=10", "byzantine": 8, "attack": "alie", "rounds": 4}
+    )
     batches = compare(dmtl.plan(config, tasks=tasks).nodes(range(20)), 4)
     assert [batch.rounds for batch in batches] == [4, 4]
     assert all(batch.node.task._uneven for batch in batches)
