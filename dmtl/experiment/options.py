@@ -105,8 +105,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "task",
             metavar="LOSS",
             help="Loss and kind of model, such as hinge, poisson or mlp; see 'dmtl list losses'. Default: "
-            "least-squares for numbers, logistic for two classes, softmax for more. The neural network mlp needs "
-            "--algorithm auto, or a step size such as --lr 0.1.",
+            "least-squares for numbers, logistic for two classes, softmax for more.",
         ),
         click.option(
             "--held-out",
