@@ -222,5 +222,6 @@ def test_runs_without_attackers_have_one_panel(tmp_path):
     study = package.run_study(over, out=tmp_path, **SMALL | {"rounds": 2, "seeds": 1})
     panels = ["byzantine 0", "byzantine 1, attack ipm", "byzantine 1, attack sign-flip"]
     assert study.summary(kind="tasks")["panel"].unique().tolist() == panels
+    assert len({axes.get_ylim() for axes in study.plot(kind="tasks").axes if axes.get_title()}) == 1
     assert not dmtl("report", str(tmp_path), "--plot", "convergence").code
     assert pd.read_csv(tmp_path / "convergence.csv")["panel"].nunique() == len(panels)

@@ -71,6 +71,10 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
                 counts = len(means), sum(mean > 0 for mean in means), sum(not mean >= 0 for mean in means)
                 numbers = (format_number(float(value), sign=True) for value in (np.mean(means), np.min(means)))
                 rows.append([escape_controls(panel), escape_controls(line), *map(str, counts), *numbers])
+    if "data" not in varied and len({record["metric"] for record in records}) == 1:
+        lows, highs = zip(*(axes.get_ylim() for axes in all_axes), strict=True)
+        for axes in all_axes:
+            axes.set_ylim(min(lows), max(highs))
     canvas.add_legend(figure)
     notes = [
         "Each task's gain over learning alone on the same seeds, of which more is better. Tasks are sorted by their "
