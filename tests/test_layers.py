@@ -65,7 +65,7 @@ WAYS_OUT_OF_THE_CORE = {
 }
 """the imports at the top of a file by which a plain run gets there; remove one if you can, and add none"""
 LOADED_BEYOND_THE_CORE = """
-_linear _linear.lbfgs _linear.numerics _linear.posterior _linear.ridge_prior _linear.spectrum _mixed _mixed.alone
+_linear _linear.numerics _linear.posterior _linear.ridge_prior _linear.spectrum _mixed _mixed.alone
 _mixed.coding _mixed.counts _mixed.likelihoods _mixed.marginal _mixed.scaled_classifier _mixed.screen _mixed.sparse
 _mixed.summary algorithms._alone algorithms._empirical_bayes algorithms._empirical_bayes.averaging
 algorithms._empirical_bayes.candidates algorithms._empirical_bayes.judging algorithms._empirical_bayes.numbers
@@ -75,7 +75,7 @@ algorithms.local_steps.steps algorithms.penalties algorithms.penalties.penalty a
 algorithms.regularised._screened algorithms.regularised._screened.method algorithms.wrappers._search_record
 data.tables data.tables._formula data.tables._formula.bases data.tables._formula.expressions
 data.tables._formula.terms data.tables._labels data.tables._labels.codebook data.tables.schema results._model
-results._model._tensors results._model.class_scores results._model.fit_record results._model.flagged
+results._model.class_scores results._model.fit_record results._model.flagged
 results._model.model_choice results._model.model_file results._model.summary results.report results.report.formatting
 results.report.message_status results.report.metrics
 results.report.reader results.report.summary

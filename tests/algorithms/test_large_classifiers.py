@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import scipy.optimize
 
 import dmtl
 from dmtl._mixed import scaled_classifier
@@ -36,13 +37,13 @@ def count_calls(monkeypatch, owner, name):
 def test_preconditioned_steps_reach_the_same_classifier_sooner(tmp_path, monkeypatch, offset):
     data = write_table(tmp_path, 8, offset)
     monkeypatch.setattr(scaled_classifier, "_MAX_ENTRIES", 0)
-    minimise = rows.minimise_from_zero
+    minimise = scipy.optimize.minimize
     calls = []
 
     def count_steps(objective, *arguments, **settings):
         return minimise(lambda point: calls.append(1) or objective(point), *arguments, **settings)
 
-    monkeypatch.setattr(rows, "minimise_from_zero", count_steps)
+    monkeypatch.setattr(scipy.optimize, "minimize", count_steps)
     exact_losses = measure_losses(data, "local:best=true", standardise="none")
     exact_count = len(calls)
     monkeypatch.setattr(rows, "_MANY_ENTRIES", 0)

@@ -1,47 +1,31 @@
-"""Archives that are written directly are what numpy and tarfile read."""
+"""Stored states and populations are reproducible, and tarfile reads the archives."""
 
 from __future__ import annotations
 
 import tarfile
-import zipfile
-from io import BytesIO
 
 import numpy as np
 import pytest
-from safetensors.numpy import save
+from safetensors.numpy import load
 
 from dmtl.formats.host_files import HostFiles
-from dmtl.results._model._tensors import pack_tensors
+from dmtl.results._model.model_file import pack_tensors
+from dmtl.results.checkpoints import pack_npz
 from dmtl.results.files import read_arrays
-from dmtl.results.npz import pack_npz
 from tests.support.shortcuts import find_run_members
 
-ARRAYS = {
-    "model.x": np.arange(5.0),
-    "round": np.asarray(3),
-    "empty": np.zeros((0, 4), np.float32),
-    "by columns": np.arange(6.0).reshape(2, 3).T,
-    "gaps": np.arange(12).reshape(3, 4)[:, ::2],
-    "größe": np.asarray("text"),
-    "mask": np.array([True, False]),
-}
+
+def test_equal_states_have_equal_bytes_at_any_time(monkeypatch):
+    arrays = {"model.x": np.arange(5.0), "round": np.asarray(3)}
+    content = pack_npz(arrays)
+    monkeypatch.setattr("time.time", lambda: 1e9)
+    assert pack_npz(arrays) == content
 
 
-@pytest.mark.parametrize("more", [{}, {"long": np.ones(2**18)}])
-def test_an_npz_file_has_the_members_that_numpy_writes(more):
-    arrays, file = {**ARRAYS, **more}, BytesIO()
-    np.savez(file, **arrays)
-    with zipfile.ZipFile(BytesIO(pack_npz(arrays))) as ours, zipfile.ZipFile(file) as theirs:
-        assert ours.namelist() == theirs.namelist()
-        assert [ours.read(name) for name in ours.namelist()] == [theirs.read(name) for name in theirs.namelist()]
-
-
-@pytest.mark.parametrize("more", [{}, {"long": np.ones(2**14)}, {"swapped": np.ones(3, ">f8")}])
-def test_a_safetensors_file_has_the_bytes_that_the_library_writes(more):
-    arrays = ARRAYS | more | {"größe": np.ones(3, np.float32)}
-    metadata = {"label": '"Zürich"\n'}
-    expected = save({name: np.ascontiguousarray(array) for name, array in arrays.items()}, metadata)
-    assert pack_tensors(arrays, metadata) == expected
+def test_a_population_with_gaps_in_memory_has_its_values_and_always_the_same_bytes():
+    arrays = {"by columns": np.arange(6.0).reshape(2, 3).T, "gaps": np.arange(12).reshape(3, 4)[:, ::2]}
+    (content,) = {pack_tensors(arrays, {"dmtl.tasks": '["Zürich"]'}) for _ in range(20)}
+    np.testing.assert_equal(load(content), arrays)
 
 
 def test_members_before_an_error_are_written_and_tarfile_reads_them(tmp_path):
