@@ -15,6 +15,7 @@ from typing import Any, cast
 
 import numpy as np
 
+from dmtl._inputs.kinds import add_brief
 from dmtl._linear.task_spread import (
     MIN_ROWS,
     TaskSpread,
@@ -58,6 +59,7 @@ def estimate_strengths(plan: Plan, log: DecisionLog, method: Method, facts: RunF
     values = {setting: float(f"{value:.2g}") for setting, value in values.items()}  # Machines differ in later digits.
     listing = ",".join(f"{setting}={value:g}" for setting, value in values.items())
     reason = f"{name!r} takes {listing} from the noise of the tasks and the spread between them."
+    reason = add_brief(reason, f"estimated {listing}.")
     return [Decision(METHOD_PREFIX + setting, value, reason, Notice.LOG) for setting, value in values.items()]
 
 
