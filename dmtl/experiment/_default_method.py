@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dmtl.algorithms._alone import MAX_FEATURES, MAX_MIXED_PARAMETERS
+from dmtl.algorithms._alone import LARGE_WORK, MAX_FEATURES, MAX_MIXED_PARAMETERS
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.task import Smooth, Task
 from dmtl.data.sparse import is_sparse
@@ -32,6 +32,7 @@ from dmtl.tasks.rows import NetworkTask
 _AUTO = {"name": "auto", "summaries": False}
 _SELF_DEFENDED_METHODS = ("auto", "empirical-bayes", "resilient-mtl")
 _DUAL_LOSSES = ("least-squares", "logistic", "hinge")
+_SAME_ROWS = "the tasks have the same rows"
 _FALLING_STEP = "0.1/sqrt(t)"
 """The step size where no curvature of the loss is known."""
 _STREAM_STEP = 0.003
@@ -72,7 +73,11 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     )
     is_dealt_evenly = not facts.tasks_differ and facts.network.topology.size > 1
     is_common = config.test_set == "common" or (is_dealt_evenly and not config.stream)
-    can_seal = not (config.compressor or "@any" in config.join) and facts.data.longest <= MAX_FEATURES
+    allows_seals = not (config.compressor or "@any" in config.join)
+    can_seal = allows_seals and facts.data.longest <= MAX_FEATURES
+    is_directed = facts.network.topology.directed
+    can_learn_strength = not find_obstacle_to_learning(config, facts)
+    is_classifier = loss in ("logistic", "softmax")
 
     if len(config.algorithm) > 1:
         method = {**config.algorithm, "name": "pdmm"} if word == "primal-dual" else common_method
@@ -90,6 +95,9 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
             return {"name": "pdmm"}, "one common model is the aim"
         reason = "'pdmm' takes no late messages" if is_common else "the tasks may differ"
         return _AUTO if features > MAX_FEATURES else {"name": "empirical-bayes"}, reason
+    is_large = is_classifier and parameters > MAX_MIXED_PARAMETERS and facts.data.longest * parameters > LARGE_WORK
+    if is_common and is_large and can_learn_strength and not (config.test_set == "common" or is_directed):
+        return {"name": "laplacian", "strength": "auto"}, "on so many rows, gradient steps lose to learning alone"
     if is_common or config.private:
         return common_method, "one common model is the aim" if is_common else "only some layers are shared"
     # 'median-pull' takes short steps of a fixed length. They suit standardised rows, but not every task object.
@@ -101,7 +109,6 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
 
         can_filter = not (config.start_from or find_obstacle_to_filters(config, facts))
         return _AUTO if can_filter else {"name": "resilient-mtl"}, "the rows are a stream"
-    is_directed = facts.network.topology.directed
     if is_directed and has_likelihood:
         return _AUTO, "the graph is directed"
     reasons_to_gossip = {
@@ -109,10 +116,11 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
         "a screen, --tune or --personalise was given": is_stated(config, "screen") or config.tune or config.personalise,
         "it continues the models of --start-from": config.start_from,
         "the loss has no likelihood": not has_likelihood,
-        "the tasks have the same rows": config.shared_rows,
+        _SAME_ROWS: config.shared_rows,
     }
     reason = next((clause for clause, is_present in reasons_to_gossip.items() if is_present), "")
-    can_learn_strength = not find_obstacle_to_learning(config, facts)
+    if reason == _SAME_ROWS and is_classifier and allows_seals and features <= MAX_FEATURES:
+        return {"name": "empirical-bayes"}, reason  # It seals its records, whereas gossip learns the common noise.
     if can_learn_strength and (reason or parameters > MAX_MIXED_PARAMETERS):
         return {"name": "laplacian", "strength": "auto"}, reason or "the models are large"
     if not reason and features <= MAX_FEATURES:

@@ -9,6 +9,8 @@ from dmtl._mixed import scaled_classifier
 from dmtl.algorithms._empirical_bayes import rows
 from dmtl.algorithms.coupled import _adaptive, _posteriors
 from dmtl.algorithms.wrappers._personalised import posterior
+from dmtl.experiment import _default_method
+from dmtl.experiment.config import parse_config
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -74,3 +76,11 @@ def test_gossip_keeps_its_gain_with_fewer_searches_in_single_precision(tmp_path,
     loss = measure_losses(data, "gossip").mean()
     assert len(calls) - exact_count < exact_count / 2
     assert loss < 1.02 * exact_loss
+
+
+@pytest.mark.parametrize(("settings", "method"), [({}, "laplacian"), ({"test_set": "common"}, "diffusion")])
+def test_many_evenly_dealt_rows_get_gossip_that_starts_at_learning_alone(tmp_path, monkeypatch, settings, method):
+    config = parse_config({"data": write_table(tmp_path, 8), "partition": "iid", **settings})
+    assert dmtl.plan(config).config.algorithm["name"] == "diffusion"
+    monkeypatch.setattr(_default_method, "LARGE_WORK", 10_000)
+    assert dmtl.plan(config).config.algorithm["name"] == method

@@ -28,6 +28,12 @@ def test_common_noise_is_not_mistaken_for_signal(tmp_path, has_classes, metric):
     assert max(errors) < 1.05 * alone
 
 
+def test_the_default_does_not_lose_on_classes_with_common_noise(tmp_path):
+    data = write_targets(tmp_path, has_classes=True)
+    alone = dmtl.simulate(data=data, test=0.9, algorithm="local:best=true").history["test_loss"][-1]
+    assert np.mean(dmtl.simulate(data=data, test=0.9).history["test_loss"][-1]) < np.mean(alone)
+
+
 @pytest.mark.parametrize(
     "settings",
     [{"algorithm": "empirical-bayes:sealed=false"}, {"algorithm": "empirical-bayes", "compressor": "float32"}],
