@@ -99,6 +99,7 @@ def test_no_file_outside_the_folder_is_written(runs):
     for name in ("report.html", "errors.png", f"{get_host_prefix()}.2.jsonl"):
         (runs / "run0" / name).unlink(missing_ok=True)
         os.symlink(victim, runs / "run0" / name)
-    assert dmtl("report", "--html", "run0").code == 0
+    refused = dmtl("report", "--html", "run0")
+    assert (refused.code, "which dmtl did not write" in refused.stderr) == (2, True)
     assert dmtl("run", "--resume", "run0", "--rounds", "9").code == 5
     assert victim.read_text() == "mine"

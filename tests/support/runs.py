@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import shutil
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -71,7 +73,9 @@ def check_equal(folder: Path, other: Path, ranks: int) -> None:
 
 def unpacked(folder: Path) -> Path:
     """The run with files for each rank, as earlier versions wrote them; it can be read and resumed like any other."""
-    unpack(folder, folder)
+    with tempfile.TemporaryDirectory() as out:  # No command may replace the files that some ranks already have.
+        for path in unpack(folder, Path(out)):
+            shutil.copy(path, folder)
     for path in (*folder.glob("*.*.jsonl"), *folder.glob("*.tar")):
         path.unlink()
     return folder
