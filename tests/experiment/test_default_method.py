@@ -268,7 +268,9 @@ def test_only_a_fit_warns_of_constant_columns():
     assert "constant within" in " ".join("".join(commands.dmtl("fit", "rows.csv", *options, "--folds=0")[1:]).split())
 
 
-@pytest.mark.parametrize("options", [{}, {"algorithm": "primal-dual"}, {"stream": 2}, DIRECTED])
+@pytest.mark.parametrize(
+    "options", [{}, {"algorithm": "primal-dual"}, {"algorithm": "laplacian"}, {"stream": 2}, DIRECTED]
+)
 def test_the_chosen_method_continues_the_models_of_an_earlier_run(options):
     final_models = []
     for rounds in (1, 20):
