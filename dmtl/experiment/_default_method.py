@@ -76,7 +76,7 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     allows_seals = not (config.compressor or "@any" in config.join)
     can_seal = allows_seals and facts.data.longest <= MAX_FEATURES
     is_directed = facts.network.topology.directed
-    can_learn_strength = not find_obstacle_to_learning(config, facts)
+    can_learn_strength = not (config.start_from or find_obstacle_to_learning(config, facts))
     is_classifier = loss in ("logistic", "softmax")
 
     if len(config.algorithm) > 1:
@@ -109,7 +109,7 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
 
         can_filter = not (config.start_from or find_obstacle_to_filters(config, facts))
         return _AUTO if can_filter else {"name": "resilient-mtl"}, "the rows are a stream"
-    if is_directed and has_likelihood:
+    if is_directed and has_likelihood and not config.start_from:
         return _AUTO, "the graph is directed"
     reasons_to_gossip = {
         "the tasks may differ": word == "gossip",
