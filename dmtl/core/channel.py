@@ -110,11 +110,18 @@ class ChannelState(NamedTuple):
     """The messages that are in transit between two rounds."""
 
     past: tuple[Block, ...] = ()
-    """The messages of earlier rounds, the newest last, if links delay them."""
+    """The messages of earlier rounds, the newest last, if links delay them. One silent block precedes round 0."""
     sent: Block | None = None
     """A rushing attacker's last messages (k_out, f, d), which other rushing ranks receive a round later."""
     copies: Copies | tuple[()] = ()
     """The copies on both ends of each link, if messages are compressed."""
+
+    def match_checkpoint(self, read_array: Callable[[str], Any]) -> ChannelState:
+        """Return this initial state with as many past rounds as a checkpoint holds."""
+        length = 1
+        while read_array(f"past.{length}") is not None:
+            length += 1
+        return self._replace(past=self.past[:1] * length)
 
 
 class Channel:
@@ -216,7 +223,7 @@ class Channel:
                 np.zeros((source_count, *self.shape), self.dtype) if self.compressor.feedback else empty_block
             )
             copies = Copies(empty_block, empty_block, source_copies, empty_block)
-        return ChannelState((silent,) * self.reach, last_messages, copies)
+        return ChannelState((silent,) if self.reach else (), last_messages, copies)
 
     def weights(self, view: View) -> View:
         """Return a copy of a view with the mixing weights of its round, or the view itself on a static graph."""
@@ -246,7 +253,7 @@ class Channel:
                 inbox = apply_delays(inbox, ages, state.past)
         if self.reach:
             # Keep the messages before any delay or loss, because a later round takes its late messages from here.
-            state = state._replace(past=(*state.past[1:], undelayed_inbox.messages.copy()))
+            state = state._replace(past=(*state.past, undelayed_inbox.messages.copy())[-self.reach :])
         return inbox, state
 
     def mix(self, mixer: Mixer, state: ChannelState) -> Mix:

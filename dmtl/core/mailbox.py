@@ -325,7 +325,8 @@ def _make_cached_silent_inbox(sources: int, f: int, d: int, dtype: np.dtype[Any]
 def apply_delays(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inbox:
     """Simulate late and lost messages: row p gets the message of ``ages[p]`` rounds ago, or silence if that is -1.
 
-    ``past`` holds the messages of the previous rounds, the newest last. For a batch, ``ages`` has all its links.
+    ``past`` holds the messages of the previous rounds, the newest last; its first block also stands for all earlier
+    rounds. For a batch, ``ages`` has all its links.
     """
     layout, block = _flatten_block(inbox)
     block = block.copy()
@@ -334,7 +335,7 @@ def apply_delays(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -
     block[rows[ages < 0]] = make_silence_marker(block.dtype)
     for age in find_unique(ages[ages > 0]).tolist() if past else ():
         late_links = np.flatnonzero(ages == age)
-        block[rows[late_links]] = links.flatten(past[-age])[late_links]
+        block[rows[late_links]] = links.flatten(past[-min(age, len(past))])[late_links]
     # The delayed message may itself be silence, and has no age then.
     is_missing = find_silent(block)[rows] | (ages < 0)
     total_ages = np.where(is_missing, -1, ages + np.maximum(links.flatten(inbox.age), 0))

@@ -91,7 +91,7 @@ def test_each_row_has_the_message_of_its_age_or_silence(ages, late):
             else:
                 assert inbox.age[row] == age + late[row]
                 assert inbox.messages[row, 0].tolist() == [10.0 * (round - age) + row] * 4
-        assert len(after.past) == 4
+        assert len(after.past) == min(round + 2, 4)
         state = node.step(state, raw)
 
 
