@@ -5,7 +5,6 @@ An evaluation is the 'round' event in which a rank logs its loss and metrics. Ev
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf, isfinite
 from pathlib import Path
@@ -49,14 +48,21 @@ from dmtl.results._ranking import read_ranking, select_deciding_aucs
 from dmtl.results._sites import find_end_event, has_ended, list_site_warnings, name_sites
 from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting, name_online_unit
 from dmtl.results.baseline import is_learning_alone, suggest_fairer_baseline
-from dmtl.results.files import Log, has_recorded_weakness, parse_event, read_first_start, read_rank_logs, read_settings
+from dmtl.results.files import (
+    Log,
+    has_recorded_weakness,
+    parse_event,
+    parse_heading,
+    read_first_start,
+    read_rank_logs,
+    read_settings,
+)
 from dmtl.results.report.formatting import format_number, name_metric
 from dmtl.results.report.metrics import TEST_SETTINGS, describe_loss_rise, get_test_setting
 from dmtl.results.report.reader import choose_baseline_metrics, read_baseline_metrics, read_final_models
 
 __all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
 
-_EVALUATION = re.compile(rb'"event": "round"(?:, "round": (\d{1,18}))?')
 MAX_FOLDERS = 100
 """The largest number of sibling folders that are searched for a run in which each rank learns alone."""
 
@@ -501,9 +507,11 @@ def _read_available_logs(folder: Path) -> dict[int, Log]:
 
 def _find_evaluation(lines: Iterable[bytes], max_round: float = inf) -> dict[str, Any]:
     """Return the first of the evaluations in these lines that is not after ``max_round``, or an empty dictionary."""
-    matches = filter(None, map(_EVALUATION.search, lines))
-    events = (parse_event(match.string) for match in matches if int(match[1] or 0) <= max_round)  # Parsing is slow.
-    return next((event for event in events if event and event["event"] == "round" and event["round"] <= max_round), {})
+    for line in lines:
+        heading = parse_heading(line)
+        if heading.event == "round" and (heading.round or 0) <= max_round and (evaluation := parse_event(line)):
+            return evaluation
+    return {}
 
 
 def _read_first_evaluations(logs: Mapping[int, Log]) -> dict[int, dict[str, Any]]:
@@ -511,8 +519,8 @@ def _read_first_evaluations(logs: Mapping[int, Log]) -> dict[int, dict[str, Any]
     evaluations = {}
     for rank, log in logs.items():
         if evaluation := _find_evaluation(log.lines, 0):
-            events = (parse_event(line) for line in reversed(log.lines) if b'"alone": ' in line)
-            start = next((event for event in events if event and event["event"] == "start"), {})
+            events = (parse_event(line) for line in reversed(log.lines) if parse_heading(line).event == "start")
+            start = next((event for event in events if event and "alone" in event), {})
             evaluations[rank] = evaluation | {"alone": start.get("alone", {})}
     return evaluations
 

@@ -16,7 +16,7 @@ import math
 import re
 import tomllib
 import zipfile
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from io import BytesIO
 from itertools import pairwise
@@ -27,12 +27,12 @@ import msgspec
 import numpy as np
 from numpy.lib import format as npy
 
-from dmtl._inputs.files import open_regular, read_text
+from dmtl._inputs.files import read_text
 from dmtl._inputs.text import select_node_names
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._planner.rank_order import can_name_nodes
-from dmtl.formats._reading import skip_if_absent
-from dmtl.formats._run_files import MAX_EVENT_BYTES, MAX_EVENT_FILE_BYTES, ChosenFiles, choose_files, compute_start_key
+from dmtl.formats._reading import decode_event, read_event_lines, skip_if_absent
+from dmtl.formats._run_files import ChosenFiles, choose_files, compute_start_key
 from dmtl.formats.events import upgrade_event
 from dmtl.formats.host_files import MAX_ARCHIVE_BYTES, Place
 from dmtl.formats.migration import complete_settings
@@ -44,6 +44,7 @@ __all__ = [
     "has_recorded_weakness",
     "open_run",
     "parse_event",
+    "parse_heading",
     "parse_line_rank",
     "read_arrays",
     "read_config",
@@ -64,13 +65,17 @@ _ZIP_END_BYTES = 22
 """The size of the last record of a zip archive, which has the number of its members."""
 
 _RANK_PREFIX = re.compile(rb'{"rank": (\d{1,9}), "event": ')
-"""The beginning of each line in a host's event file."""
-_DIGIT_MASK_TABLE = re.sub(rb"\d", b"0", re.sub(rb"[^\d.]", b" ", bytes(range(256))))
-"""A table for ``bytes.translate`` that turns digits into 0, keeps the point, and turns all other bytes into spaces."""
-_HUGE_INTEGER = b" " + b"0" * 19
+"""The beginning of each line in a host's event file, which names the rank even if the rest is damaged."""
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 Numbers = list[float | None]
+
+
+class Heading(msgspec.Struct):
+    """The fields by which readers select events. The name is empty for a damaged line."""
+
+    event: str
+    round: int | None = None
 
 
 class Event(msgspec.Struct):
@@ -199,7 +204,7 @@ def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]
     for path, file_rank in files.events.items():
         if file_rank >= 0:
             logs[file_rank] = Log(path, [])
-        for line in _read_lines(path):
+        for line in read_event_lines(path):
             rank = parse_line_rank(line) if file_rank < 0 else file_rank
             if rank not in logs:
                 logs[rank] = Log(path, [])
@@ -214,7 +219,7 @@ def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]
 
 def _sort_by_start(lines: list[bytes]) -> list[bytes]:
     """Return a rank's lines in the order in which it wrote them. It may have gone back and forth between hosts."""
-    indices = [index for index, line in enumerate(lines) if b'"event": "start"' in line]
+    indices = [index for index, line in enumerate(lines) if parse_heading(line).event == "start"]
     if len(indices) < 2:
         return lines
     keys = {index: compute_start_key(start) for index in indices if (start := parse_event(lines[index]))}
@@ -224,14 +229,14 @@ def _sort_by_start(lines: list[bytes]) -> list[bytes]:
 
 def read_first_start(folder: Path, files: ChosenFiles | None = None) -> dict[str, Any]:
     """Return a 'start' event of the earliest start in a folder's ``files``, or else an empty dictionary."""
-    events = (parse_event(line) for path in (files or open_run(folder)).events for line in _read_lines(path))
+    events = (parse_event(line) for path in (files or open_run(folder)).events for line in read_event_lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
 
 
 def has_recorded_weakness(folder: Path) -> bool:
     """Return whether a 'start' event at the top of a file says that an attacker can act, and is not bounded."""
     for path in open_run(folder).events:
-        for event in filter(None, map(parse_event, _read_lines(path))):
+        for event in filter(None, map(parse_event, read_event_lines(path))):
             if event["event"] == "round":
                 break
             if event.get("weakness") and not event.get("powerless"):
@@ -297,38 +302,28 @@ def _find_seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str,
     return float(evaluations[-1].get("seconds") or 0.0) if evaluations else 0.0
 
 
-def _read_lines(path: Path) -> Iterator[bytes]:
-    """Yield the non-empty lines of a file. A line that is too long is yielded in parts, which are not valid events."""
-    with skip_if_absent(path), open_regular(path, MAX_EVENT_FILE_BYTES) as file:
-        while line := file.readline(MAX_EVENT_BYTES):
-            if line != b"\n":
-                yield line
+def parse_heading(line: bytes) -> Heading:
+    """Return the name and the round of the event in a line, much faster than ``parse_event``."""
+    return decode_event(line, Heading) or Heading("")
 
 
 def parse_event(line: bytes) -> dict[str, Any] | None:
     """Return the event in a line, with the keys of this version, or None if the line holds no valid event."""
     try:
-        json_object = _parse_json(line)
-        if not isinstance(json_object, dict):
-            return None
-        event = upgrade_event(json_object)
+        event = upgrade_event(_convert_huge_integers(decode_event(line, dict) or {}))
         typed_event = msgspec.convert(event, Event)
-    except (ValueError, RecursionError, msgspec.ValidationError):
+    except (ValueError, OverflowError, RecursionError, msgspec.ValidationError):
         return None
     return event if typed_event.event != "round" or typed_event.round is not None else None
 
 
-def _parse_json(line: bytes) -> Any:
-    """Parse a line of JSON. The slower standard parser handles lines with huge integers, NaN or invalid characters."""
-    if _HUGE_INTEGER not in line.translate(_DIGIT_MASK_TABLE):
-        with suppress(ValueError, msgspec.DecodeError):
-            return msgspec.json.decode(line)
-    return json.loads(line.decode("utf-8", "replace"), parse_int=_parse_integer)
-
-
-def _parse_integer(digits: str) -> int | float:
-    """Return an integer, or a float if it may need more than 64 bits, so that no later sum can overflow."""
-    return int(digits) if len(digits) < 19 else float(digits)
+def _convert_huge_integers(value: Any) -> Any:
+    """Return a value with floats for the integers that may need more than 64 bits, so that no later sum overflows."""
+    if isinstance(value, dict):
+        return {key: _convert_huge_integers(part) for key, part in value.items()}
+    if isinstance(value, list):
+        return [*map(_convert_huge_integers, value)]
+    return float(value) if isinstance(value, int) and abs(value) >= 10**18 else value
 
 
 def read_arrays(

@@ -13,7 +13,7 @@ from typing import Any
 
 from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ResultsError
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.files import parse_heading, read_events, read_rank_logs
 from dmtl.results.folder import translate_write_errors
 from dmtl.results.outputs import check_outputs, list_run_files
 
@@ -72,7 +72,7 @@ def describe_time_shares(folder: Path) -> str:
 def read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
     """Yield each rank that has logged its times, with its first event and its last 'timeline' event."""
     for rank, log in read_rank_logs(folder).items():
-        if any(b'"event": "timeline"' in line[:60] for line in log.lines[-3:]):
+        if any(parse_heading(line).event == TIMELINE_EVENT for line in log.lines[-3:]):
             events, _ = read_events(log)
             timing: dict[str, Any] = next((event for event in reversed(events) if event["event"] == TIMELINE_EVENT), {})
             if isinstance(timing.get("sums"), dict) and isinstance(timing.get("spans"), list):

@@ -93,7 +93,7 @@ def test_a_resumed_run_has_the_results_and_the_report_of_an_uninterrupted_one(ki
 
 def test_resuming_reads_one_event_whatever_the_number_of_ranks_and_rounds(killed, monkeypatch):
     """MPI ranks resume one by one: if each read the events of all, the work would grow with their square."""
-    seen, lines = list[bytes](), files._read_lines
+    seen, lines = list[bytes](), files.read_event_lines
 
     def counted(path: Path) -> Iterator[bytes]:
         for line in lines(path):
@@ -101,7 +101,7 @@ def test_resuming_reads_one_event_whatever_the_number_of_ranks_and_rounds(killed
             yield line
 
     assert sum(len(log.lines) for log in read_rank_logs(killed).values()) > 4 * 4
-    monkeypatch.setattr(files, "_read_lines", counted)
+    monkeypatch.setattr(files, "read_event_lines", counted)
     assert dmtl("run", "--resume", "killed", "-q") == (0, "", "")
     assert len(seen) == 1
 
