@@ -62,4 +62,7 @@ def migrate_study_run(record: Mapping[str, Any]) -> dict[str, Any]:
             {name: value for name, value in dict(row).items() if not (name == "time" and (value or 0) > 1e9)}
             for row in record["rows"]
         ]
+    if key := next((str(key) for key in fields.get("taken", ()) if str(key).startswith("capacity ")), ""):
+        fields["capacity"] = key.removeprefix("capacity ")
+        fields["taken"] = {owner: settings for owner, settings in dict(fields["taken"]).items() if owner != key}
     return fields

@@ -20,6 +20,7 @@ from dmtl.study._plots._charts import Sweep, make_chart
 from dmtl.study._results import Grid, Result
 from dmtl.study.grid import parse_over, read_study
 from dmtl.study.page import write_page
+from dmtl.study.runs import read_stored_runs
 from dmtl.study.statistics import Layout
 from dmtl.study.tables import FORMATS, format_table, list_cells
 
@@ -39,10 +40,10 @@ def make_sweep(find_error, counts=(0, 2, 6), screens=("a", "b"), metric="test_rm
             rank: {metric: error * (1 + seed / 100), **others} for rank, error in errors.items() if error is not None
         }
         baseline = {rank: {metric: alone} for rank in errors if alone}
-        taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {}, "capacity 2": {}}
+        taken = {"": {"screen": screen, "algorithm": "diffusion", "rounds": "1"}, SCREENING: {}}
         result = Result({"screen": screen, "byzantine": str(count)}, seed, ranks, baseline, count / SIZE * bool(ranks))
         tasks = tuple((rank, "") for rank in range(SIZE))
-        results.append(result._replace(tasks=tasks, taken=taken, **fields))
+        results.append(result._replace(tasks=tasks, taken=taken, capacity="2", **fields))
     return Grid({"screen": screens, "byzantine": [*map(str, counts)]}, {}, {}), results
 
 
@@ -323,13 +324,21 @@ def test_the_breakdown_runs_a_study_s_code_only_with_consent(tmp_path):
     shutil.copytree(tmp_path / "first", tmp_path / "other")
     shutil.copy(tmp_path / "own.py", tmp_path / "new.py")
     for path in (tmp_path / "other").glob("*.json*"):
-        path.write_text(re.sub(r', ?"capacity [^"]*": ?{}', "", path.read_text()).replace("own.py", "new.py"))
+        path.write_text(re.sub(r', ?"capacity": ?"[^"]*"', "", path.read_text()).replace("own.py", "new.py"))
     for folder, flags, text in (
         ("first", [], "not stated"),
         ("other", [], "--trust-code"),
         ("other", ["--trust-code"], "not stated"),
     ):
         assert text in CliRunner().invoke(cli, ["report", str(tmp_path / folder), "--plot", "breakdown", *flags]).stdout
+
+
+@pytest.mark.parametrize("capacity", ["3", "not stated"])
+def test_a_capacity_that_is_stored_as_a_key_of_the_outline_is_read_into_its_field(tmp_path, capacity):
+    record = {"key": "key", "rows": [], "taken": {"": {"screen": "median"}, f"capacity {capacity}": {}}}
+    (tmp_path / "runs.jsonl").write_text(json.dumps(record))
+    (run,) = read_stored_runs(tmp_path).values()
+    assert (run.capacity, run.taken) == (capacity, {"": {"screen": "median"}})
 
 
 def test_perfect_links_lack_no_messages_and_an_unstored_capacity_is_planned(tmp_path):
@@ -341,7 +350,7 @@ def test_perfect_links_lack_no_messages_and_an_unstored_capacity_is_planned(tmp_
     records = [*map(json.loads, (tmp_path / "runs.jsonl").read_text().splitlines())]
     assert not any(record["taken"][SCREENING] for record in records)
     for record in records:
-        record["taken"] = {owner: part for owner, part in record["taken"].items() if not owner.startswith("capacity")}
+        assert record.pop("capacity")
     (tmp_path / "runs.jsonl").write_text("".join(f"{json.dumps(record)}\n" for record in records))
     assert "messages were missing" not in report()
     assert "trimmed-mean 2 " in report("--plot", "breakdown")

@@ -31,7 +31,7 @@ from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
-from dmtl.study._comparison import describe_capacity, get_capacity
+from dmtl.study._comparison import describe_capacity
 from dmtl.study._harm import find_unattacked_ranks, judge_harm
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
@@ -271,12 +271,12 @@ def _measure_points(
 
 def _find_capacity(sweep: Sweep, runs: Sequence[Result], counts: Sequence[int], doubts: list[str]) -> str:
     """Return what the screen of the runs with most attackers tolerates on all seeds. Failures go to ``doubts``."""
-    stored = {(run.seed, run.setup.get("screen")): get_capacity(run.taken) for run in runs if run.taken}
+    stored = {(run.seed, run.setup.get("screen")): run.capacity for run in runs if run.taken}
     admit = partial(admit_stored_code, settings_file=(sweep.folder or Path()) / GRID_FILE)
     capacities = set()
     for run in {run.seed: run for run, count in zip(runs, counts, strict=True) if count == max(counts)}.values():
         try:  # A run may have stored none, as after a divergence.
-            if not (capacity := get_capacity(run.taken) or stored.get((run.seed, run.setup.get("screen")))):
+            if not (capacity := run.capacity or stored.get((run.seed, run.setup.get("screen")))):
                 if run.key not in sweep.grid.settings:
                     raise ConfigError("the study lacks its settings.")
                 with guard_imports(admit) if sweep.folder else nullcontext():
