@@ -12,9 +12,7 @@ import pytest
 import dmtl
 from dmtl.cli import predict as command
 from dmtl.core.errors import ConfigError
-from dmtl.data.file import File
 from dmtl.data.tables import _contents, _typed_files
-from tests.data.test_dialects import own_pools
 from tests.data.test_meanings import load, predict, write_delta, write_hudi, write_iceberg
 from tests.data.test_round_trips import WRITERS as PLAIN_WRITERS
 
@@ -186,11 +184,11 @@ def test_an_impossible_date_matters_only_if_its_column_is_used(tmp_path):
 
 def test_a_wrong_encoding_is_named(tmp_path):
     write_misdeclared_spss(draw_table(0), tmp_path / "t.sav")
-    with pytest.raises(ConfigError, match="Name its encoding"):
+    with pytest.raises(ConfigError, match="not in the encoding that it declares"):
         load(tmp_path / "t.sav")
     write_old_stata(draw_table(0), tmp_path / "t.dta")
-    for pool in own_pools(File(str(tmp_path / "t.dta"), task="site", categories="onehot"), [0, 1, 1]):
-        assert "read as Latin-1" in pool.notes[0]
+    with pytest.raises(ConfigError, match=r"t\.dta' is not in UTF-8"):
+        load(tmp_path / "t.dta")
 
 
 def test_rows_in_a_deletion_vector_are_left_out(tmp_path):

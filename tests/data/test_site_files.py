@@ -47,10 +47,10 @@ def read(path, **settings):
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "utf-16-le"])
-def test_the_advised_encoding_spares_the_files_in_utf_8(encoding):
+def test_the_stated_encoding_spares_the_files_in_utf_8(encoding):
     with pytest.raises(ConfigError, match=r"b\.csv") as refusal:
         read(write_sites(CITIES, b=encoding))
-    assert refusal.value.advice == (("data.encoding", encoding),)
+    assert refusal.value.advice == (("data.encoding", None),)
     pool = read("sites", encoding=encoding)
     assert pool.schema.categories == {"city": tuple(sorted({*CITIES.city}))}
     assert f"'sites/a.csv' and 1 more: valid UTF-8 is read as such, and not as {encoding}" in pool.notes

@@ -56,7 +56,7 @@ def test_the_same_table_in_another_dress_is_the_same_pool(name, content, tmp_pat
 def test_an_encoding_without_a_mark_is_asked_for_and_then_used(tmp_path):
     path = tmp_path / "latin.csv"
     path.write_bytes(table().replace("north", "Orléans").encode("latin-1"))
-    with pytest.raises(ConfigError, match=r"not in UTF-8.*encoding=cp1252"):
+    with pytest.raises(ConfigError, match=r"latin\.csv' is not in UTF-8.* with encoding\.$"):
         read(path)
     assert read(path, encoding="latin-1").labels == ("Orléans", "south")
 

@@ -49,7 +49,6 @@ FAULTS = {
         {"sep": "\t", "float_format": "%.0f"},
         {"data.decimal"},
     ),
-    "encoding": (clinics("w", ["Zürich", "Bern"]), {"encoding": "latin-1"}, {"data.encoding"}),
 }
 
 

@@ -7,6 +7,7 @@ import gzip
 import io
 import lzma
 import os
+import re
 import sys
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,7 +18,7 @@ from typing import IO, Any
 from zipfile import ZipFile
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.files import BYTES, check_unpacked, detect_encoding, open_regular
+from dmtl._inputs.files import BYTES, check_unpacked, find_encoding, open_regular
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables.table import make_unreadable_error
 
@@ -38,6 +39,8 @@ __all__ = [
 
 OPENERS: Mapping[str, Callable[[Any], Any]] = MappingProxyType({".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open})
 BLOCK_BYTES = 2**22
+_WHOLE_CHARACTERS = re.compile(rb"(?s)(?:....)*...[\0\t\n ,;]")
+"""Matches the start of a file up to a place that lies between two characters in any encoding."""
 
 
 class EncodingError(ConfigError):
@@ -99,25 +102,15 @@ def open_bytes(path: Path) -> Iterator[IO[bytes]]:
 def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
     """Open a file as text with Unix line endings. A byte order mark overrides ``encoding``."""
     with open_bytes(path) as file:
-        start = file.read(64)
-        file.seek(0)
-        actual_encoding = detect_encoding(start, encoding)
+        start = file.read(2**16)
         if start.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
             raise ConfigError(f"{str(path)!r} is a workbook or an archive, and no text. Save it as .csv or .xlsx.")
-        if actual_encoding == "utf-8" and len(start) > 7 and not any(start[1:8:2]):
-            raise EncodingError(
-                f"{str(path)!r} is not in UTF-8. Name its encoding, such as "
-                + advise("data.encoding", "utf-16-le")
-                + "."
-            )
+        sample = _WHOLE_CHARACTERS.match(start)
+        file.seek(0)
         try:
-            text = io.TextIOWrapper(file, actual_encoding)
-        except LookupError:
-            raise _explain_unknown_encoding(encoding) from None
-        try:
-            yield text
+            yield io.TextIOWrapper(file, find_encoding(sample[0] if sample else start, encoding))
         except UnicodeError:
-            raise explain_encoding(path, actual_encoding.upper()) from None
+            raise explain_encoding(path, encoding.upper()) from None
 
 
 def is_utf8_despite(path: Path, encoding: str) -> bool:
@@ -134,28 +127,17 @@ def is_utf8_despite(path: Path, encoding: str) -> bool:
     return False
 
 
-def choose_encoding(path: Path, texts: Sequence[bytes], fallback: str) -> str:
-    """Return utf-8 if all texts are valid in it, or else ``fallback``; raise ConfigError if both fail."""
+def choose_encoding(path: Path, texts: Sequence[bytes], stated: str) -> str:
+    """Return utf-8 if all texts are valid in it, or else the ``stated`` encoding; raise ConfigError if both fail."""
     content = b"\n".join(texts)
-    for encoding in ("utf-8", fallback):
-        try:
-            content.decode(encoding)
-        except UnicodeError:
-            continue
-        except LookupError:
-            raise _explain_unknown_encoding(encoding) from None
-        return encoding
-    raise explain_encoding(path, fallback.upper())
+    for encoding in ("utf-8", stated):
+        with suppress(UnicodeError):
+            content.decode(actual_encoding := find_encoding(content, encoding))
+            return actual_encoding
+    raise explain_encoding(path, stated.upper())
 
 
 def explain_encoding(path: Path, encoding: str) -> EncodingError:
     """Return the error for a file that is not in this encoding."""
-    return EncodingError(
-        f"{str(path)!r} is not in {encoding}. Name its encoding, such as "
-        + advise("data.encoding", "latin-1" if encoding == "CP1252" else "cp1252")
-        + "; Windows writes cp1252 in western Europe and gbk in China."
-    )
-
-
-def _explain_unknown_encoding(encoding: str) -> ConfigError:
-    return ConfigError(f"encoding is {encoding!r}, which Python does not know. Write utf-8 or latin-1.")
+    advice = advise("data.encoding", None, ", or state the one that it has with {}")
+    return EncodingError(f"{str(path)!r} is not in {encoding}. Save it in the encoding UTF-8" + advice + ".")

@@ -60,7 +60,7 @@ class File(TimeVarying):
         try:
             TEXT.check(self.path, Path(self.path).stat().st_size)
             text = read_text(self.path, TEXT.maximum)
-        except (OSError, UnicodeDecodeError) as error:
+        except OSError as error:
             raise ConfigError(f"'file:{self.path}' cannot be read: {error}. Give the path of a schedule.") from None
         by_round = (
             _parse_json_schedule(text, self.path)

@@ -181,7 +181,7 @@ def _describe_setup(run: Run, summary: RunReport) -> dict[str, Any]:
     """Return the settings, the command and the environment that are needed to reproduce a run."""
     try:
         toml = read_text(run.folder / "config.toml", MAX_CONFIG_BYTES)
-    except (OSError, UnicodeDecodeError):
+    except (OSError, ValueError):
         toml = ""
     facts = {"features": summary.features or "as in the data", **_summarise_environments(run)}
     return {"name": summary.name, "toml": toml, "command": _format_command(run), "facts": facts}
