@@ -63,6 +63,7 @@ FORMS = [
     ("g.adj", "0 1 0\n1 0 1\n0 1 0\n", PATH),
     ("g.adj", "0: 1\n1: 0, 2\n", PATH),
     ("g.edges", "0 1 2\n1 2 3\n2 3 1\n3 0 1\n", {"0-1": 2, "1-2": 3, "2-3": 1, "0-3": 1}),
+    ("g.csv", "from,to,value,type\na,b,1.5,road\nb,c,2000,rail\n", WEIGHED),
     ("g.graphml", GRAPHML, WEIGHED),
     ("g.mtx", "%%MatrixMarket matrix array real symmetric\n3 3\n0\n1\n0\n0\n2\n0\n", {"1-2": 1, "2-3": 2}),
 ]

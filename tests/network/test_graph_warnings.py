@@ -134,9 +134,10 @@ def test_one_bad_cell_of_a_weighted_matrix_is_named(has_header, has_index, row, 
         read(matrix.to_csv(header=has_header, index=has_index), form="matrix")
 
 
-def test_a_matrix_that_passes_for_links_warns_unless_its_form_is_given():
+def test_a_matrix_that_passes_for_links_is_refused_unless_its_form_is_given():
     text = "a,b,c\n0.0,1.04,x\n1.04,0.0,0.92\n1.17,0.92,0.0\n"
-    assert "a matrix with the entry 'x'. Write a number there, or give file:PATH,form=links" in read(text)[1]
+    with pytest.raises(ConfigError, match=r"matrix, but has the entry 'x'.*form=links"):
+        read(text)
     assert "matrix" not in read(text, form="links")[1]
     assert len(read(text.replace("x", "1.17"))[0]) == 3
 

@@ -328,3 +328,8 @@ def test_missing_files_misspelt_names_and_wrong_sizes_are_refused(tmp_path):
 
 def test_every_file_format_is_in_the_documentation():
     assert all(suffix in (File.__doc__ or "") for suffix in READERS)
+
+
+def test_a_huge_complete_graph_is_refused_before_a_link_is_made():
+    with pytest.raises(ConfigError, match="more than 10,000,000 links"):
+        Complete().edges(100_000)

@@ -6,6 +6,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, combinations, islice
+from math import comb
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -90,7 +91,7 @@ class RuleGraph(GraphGenerator):
     def links(self, ranks: int | None) -> Links:
         """Return the links of the graph without loading networkx."""
         n, edges = self.edges(ranks)
-        ends = np.fromiter(chain.from_iterable(_limit_links(n, edges)), np.int64)
+        ends = np.fromiter(chain.from_iterable(_limit_links(edges)), np.int64)
         return build_links(ends.reshape(-1, 2), n, self.directed)
 
 
@@ -112,18 +113,21 @@ def from_edges(n: int, edges: Edges, directed: bool = False) -> nx.Graph | nx.Di
 
     graph = nx.DiGraph() if directed else nx.Graph()
     graph.add_nodes_from(range(n))
-    graph.add_edges_from(_limit_links(n, edges))
+    graph.add_edges_from([*_limit_links(edges)])  # A list takes far less memory until too many links are refused.
     return graph
 
 
-def _limit_links(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
+def _limit_links(edges: Edges) -> Iterator[tuple[int, int]]:
     """Yield the links other than self-loops. Raise ConfigError if there are more than ``MAX_LINKS``."""
     links = ((u, v) for u, v in edges if u != v)
     yield from islice(links, MAX_LINKS)
     if next(links, None):
-        raise ConfigError(
-            f"this graph of {n:,} ranks has more than {MAX_LINKS:,} links. Take a sparse one, such as small-world."
-        )
+        _check_link_count(MAX_LINKS + 1)
+
+
+def _check_link_count(count: int) -> None:
+    if count > MAX_LINKS:
+        raise ConfigError(f"this graph has more than {MAX_LINKS:,} links. Take a sparse one, such as small-world.")
 
 
 class DisconnectedDrawError(CompatibilityError):
@@ -192,5 +196,6 @@ def renumber_nodes(graph: nx.Graph | nx.DiGraph, nodes: Sequence[Any]) -> nx.Gra
 
 
 def generate_clique_links(start: int, stop: int) -> Iterator[tuple[int, int]]:
-    """Yield all links among the ranks start .. stop - 1."""
+    """Yield all links among the ranks start .. stop - 1. Raise ConfigError at once if they are too many."""
+    _check_link_count(comb(max(stop - start, 0), 2))
     return combinations(range(start, stop), 2)
