@@ -68,9 +68,12 @@ def find_columns(rows: Rows, choices: Choices) -> Table:
     if position is None:
         return Table([], rows, (0, 1), 2 if len(rows[0]) > 2 else None)
     header, *body = rows[position:]
+    may_be_title = choices.header is None and not names_ends(header) and len(body) > 1
+    if may_be_title and not any(map(is_number, body[0])) and _find_header(body) == 0:
+        raise ValueError(f"its line {' '.join(body[0])[:80]!r} may be a link or a header; put # before any title")
     words = [*map(simplify_heading, header)]
     if len(words) > 2 and _INDEX_COLUMN.fullmatch(words[0]) and words[1] not in ("col", "column"):
-        labels = {row[0] for row in body if not row[0].isdecimal()} - {""}
+        labels = {row[0] for row in body if not (row[0].isdecimal() and any(row[1:]))} - {""}
         has_nodes = lists_all_neighbours(body) or any(cell in labels for row in body for cell in row[1:])
         if has_nodes and choices.form == "auto" and not names_ends(header):
             raise ValueError(f"its first column may hold nodes, whose neighbours follow; {ASK_FORM}")
