@@ -47,7 +47,7 @@ FORMS = [
     ("g.csv", "0,1,2\n1,2,3\n2,0,4\n", {"0-1": 2, "1-2": 3, "0-2": 4}),
     ("g.csv", "site_a,site_b\nNew York,Boston\nBoston,Zürich\n", NAMED),
     ("g.csv", "New York,Boston\nBoston,Zürich\n".encode("utf-16"), NAMED),
-    ("g.csv", "sep=;\nOur links;\n;\nvon;nach\nNew York;Boston\nBoston;Zürich\n".encode("cp1252"), NAMED),
+    ("g.csv", "sep=;\nOur links;\n;\nvon;nach\nNew York;Boston\nBoston;Zürich\n", NAMED),
     ("g.csv", 'no,note,city1,city2\n1,"x, y",New York,Boston\n2,z,Boston,Zürich\n', NAMED),
     ("g.edges", '"New York" Boston\nBoston Zürich\n', NAMED),
     ("g.csv", "site,Zürich,Boston,New York\nBoston,1,,1\nNew York,,1,\nZürich,,1,\n", NAMED),
@@ -93,6 +93,11 @@ def test_a_form_gives_the_graph_that_it_means(name, text, expected, tmp_path):
 def test_what_could_mean_two_graphs_is_refused(text, named, tmp_path):
     with pytest.raises(ConfigError, match=named):
         links(tmp_path, "g.csv", text)
+
+
+def test_another_encoding_is_refused_with_the_name_of_the_file(tmp_path):
+    with pytest.raises(ConfigError, match=r"g\.csv' is not in UTF-8"):
+        links(tmp_path, "g.csv", "Boston,Zürich\n".encode("cp1252"))
 
 
 def test_a_matrix_links_rows_to_columns_if_asked(tmp_path):
