@@ -111,8 +111,10 @@ def test_a_matrix_links_rows_to_columns_if_asked(tmp_path):
         ("g.csv", "from,to,weight\n" + "".join(f"{node},0,1\n" for node in range(1, 40_000))),
         ("g.adj", " ".join(map(str, range(40_000)))),
         ("g.graphml", "<graphml><graph>" + "".join(f'<edge source="{node}" target="0"/>' for node in range(40_000))),
+        ("g.csv", "".join(f"n{node},hub,1\n" for node in range(40_000))),
+        ("g.json", str([[node, 0] for node in range(1, 40_000)])),
     ],
-    ids=range(4),
+    ids=range(6),
 )
 def test_too_many_nodes_are_refused_before_all_are_read(name, text, tmp_path, monkeypatch):
     monkeypatch.setenv("DMTL_MAX_NODES", "10")

@@ -50,6 +50,15 @@ def is_neighbour_heading(name: str) -> bool:
     return bool(re.search(r"neighbou?r|adjacen|^(nbr?|adj|peer)s?[\W_\d]*$", name, re.IGNORECASE))
 
 
+def find_counted_columns(first_row: Sequence[str], choices: Choices) -> range:
+    """Return the columns whose cells count as nodes while a table is read. An index has more values than that."""
+    is_title = not any(first_row[1:])
+    is_index = len(first_row) > 2 and (
+        names_ends(first_row[1:]) or _INDEX_COLUMN.fullmatch(simplify_heading(first_row[0]))
+    )
+    return range(1 if choices.has_index or is_title or is_index else 0, 2)
+
+
 def find_columns(rows: Rows, choices: Choices) -> Table:
     """Return the table in the rows of a list of links, without row numbers, units and repetitions of the header."""
     if len(rows[0]) < 2:
