@@ -129,7 +129,7 @@ def test_each_option_gives_equal_messages(compare, settings):
     "settings",
     [
         {"stop": "settled=0.1%", "rounds": 60},
-        {"tune": "strength=0.1:1", "rounds": 120},
+        {"tune": "strength=0.1:1", "tune_folds": 2},  # With folds, the extreme row is among those that score a trial.
         {"task": "least-squares:l2=auto"},
         {"task": "negative-binomial"},
         {"screen": "loss-weighted:held_out=false"},

@@ -47,7 +47,8 @@ def test_a_run_its_check_and_its_report_name_the_node_that_attacks(tmp_path, mon
     (stored,) = json.loads(command("report", "star", "--json").stdout)["runs"]
     assert stored["outcomes"][2]["label"] == "rank 2"
     assert "(node" in stored["defence"]["sentence"]
-    assert "node" not in command("run", "--ranks", "4", "--rounds", "3", "--out", "other").stderr
+    other = ["--algorithm", "diffusion", "--topology", "ring", "--ranks", "4", "--rounds", "3", "--out", "other"]
+    assert "node" not in command("run", *other).stderr
     assert {"graph", "star.edges", "ring"} <= {*command("report", "star", "other").stdout.split()}
 
 

@@ -65,7 +65,7 @@ def make_learners(method, tasks):
     ], first.copy()
 
 
-@pytest.mark.parametrize("method", [TraceNorm(0.5), RobustMTL(0.5, 0.4), DMTRL()], ids=repr)
+@pytest.mark.parametrize("method", [TraceNorm(0.5), RobustMTL(0.5, 0.4), DMTRL(1.0)], ids=repr)
 def test_without_clipping_the_steps_reach_the_minimiser_of_the_penalty(method, monkeypatch):
     monkeypatch.setattr(learning, "limit_influence", lambda _, models, own: np.delete(models, own, axis=0))
     tasks = draw()[:4]
@@ -178,9 +178,9 @@ def test_a_rank_without_an_authentic_record_is_absent(attack):
 
 @pytest.mark.filterwarnings("ignore:.*has no defence")
 def test_dmtrl_without_a_screen_takes_a_silent_rank_for_absent():
-    beside = dmtl.simulate("complete", draw()[:5], "dmtrl", rounds=1000, byzantine="3,4", attack="silent")
+    beside = dmtl.simulate("complete", draw()[:5], "dmtrl:strength=1", rounds=1000, byzantine="3,4", attack="silent")
     np.testing.assert_allclose(
-        beside.models[:3], dmtl.simulate("complete", draw()[:3], "dmtrl", rounds=1000).models, atol=1e-6
+        beside.models[:3], dmtl.simulate("complete", draw()[:3], "dmtrl:strength=1", rounds=1000).models, atol=1e-6
     )
 
 
