@@ -363,11 +363,11 @@ def test_a_loop_of_the_user_refuses_it():
 
 def test_the_cells_of_a_study_learn_the_strength_as_single_runs_do(tmp_path):
     data = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "complete", "rounds": 5}
-    over = {"algorithm": [METHOD, "laplacian"], "screen": ["average", "median", "auto"]}
+    over = {"algorithm": [METHOD, "laplacian", "laplacian:strength=1"], "screen": ["average", "median", "auto"]}
     runs = dmtl.run_study(over, seeds=2, out=tmp_path, **data).runs
     errors = runs.groupby(["algorithm", "screen"])["test_rmse"].mean()
-    assert errors["laplacian", "auto"] == errors[METHOD, "auto"]
-    assert errors["laplacian", "median"] != errors[METHOD, "median"]
+    for screen in over["screen"]:
+        assert errors["laplacian", screen] == errors[METHOD, screen] != errors["laplacian:strength=1", screen]
 
 
 RUN = ("run", "--ranks=10", "--topology=random-regular:d=4", "--link=drop=0.2", "--byzantine=1", "--attack=push")

@@ -124,7 +124,7 @@ def test_equal_tasks_with_correlated_features_do_not_stall(method, tmp_path):
 
 def test_label_skew_keeps_the_accuracy_of_learning_alone_under_attack():
     skewed = {"data": "digits", "partition": "shards", "ranks": 5, "topology": "complete", "screen": "auto"}
-    attacked = skewed | {"byzantine": "20%", "attack": "fang-trim"}
+    attacked = skewed | {"algorithm": "diffusion", "byzantine": "20%", "attack": "fang-trim"}
     assert (
         measure_error("test_error", **attacked) < 0.05 < measure_error("test_error", **attacked | {"screen": "median"})
     )
