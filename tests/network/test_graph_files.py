@@ -51,6 +51,7 @@ FORMS = [
     ("g.csv", 'no,note,city1,city2\n1,"x, y",New York,Boston\n2,z,Boston,Zürich\n', NAMED),
     ("g.edges", '"New York" Boston\nBoston Zürich\n', NAMED),
     ("g.csv", "site,Zürich,Boston,New York\nBoston,1,,1\nNew York,,1,\nZürich,,1,\n", NAMED),
+    ("g.csv", 'from,to\n"New\nYork",Boston\nBoston,Zürich\n', NAMED),
     ("g.gml", GML, NAMED),
     ("g.csv", '"from","to","weight"\n"a","b","1.5"\n"b","c","2,000"\nTotal,,2001.5\n', WEIGHED),
     ("g.csv", "a;b;1,5\nb;c;2.000\n", WEIGHED),
