@@ -37,13 +37,14 @@ def run_commands(commands: str, folder: str) -> str:
 
 def measure_first_run(folder: str) -> dict[str, float]:
     """Return the mean error of both methods of the first run, and of learning alone."""
-    options, primal_dual = re.findall(r"(?m)^mpirun .* dmtl (run .*) (--algorithm .*)", README)[0]
-    (gossip,) = re.findall(r"end with `(.*?)`", README)
+    ranks, options = re.findall(r"(?m)^mpirun .*-n (\d+) dmtl (run .*)", README)[0]
+    (primal_dual,) = re.findall(r"add `(.*?)`, which gives", README)
+    options += f" --ranks {ranks}"
     errors = {}
-    for method in (primal_dual, gossip):
+    for method in ("", primal_dual):
         commands = f"for seed in $(seq 0 {SEEDS - 1}); do dmtl {options} {method} --set twin=false --seed $seed; done"
         printed = run_commands(commands, folder)
-        errors[method] = fmean(map(float, re.findall(r"honest ranks: ([\d.]+)", printed)))
+        errors[method or "default"] = fmean(map(float, re.findall(r"honest ranks: ([\d.]+)", printed)))
     return errors | {"alone": fmean(map(float, re.findall(r"learning alone: ([\d.]+)", printed)))}
 
 

@@ -44,7 +44,8 @@ ELSEWHERE = {
     "dmtl report attacks": "the same",
     "--out graphs": "the same",
     "dmtl report graphs": "the same",
-    "dmtl run --data watch --test 0.5": "the README's first run: tests/docs/test_examples.py",
+    "dmtl run --data watch --byzantine 2 --ranks 10": "the README's first run: tests/docs/test_examples.py",
+    "screen=mine.py:clip,auto": "the README's screen: tests/docs/test_examples.py",
     "examples/": "tests/docs/test_examples.py",
 }
 """part of a command -> why it is not run here, or where it is"""

@@ -174,7 +174,7 @@ def test_the_chosen_screen_halves_the_error_of_uneven_digits_whose_hubs_attack(s
     monkeypatch.chdir(tmp_path)
     options = (
         "run --ranks 10 --data digits --partition dirichlet --test-set common --topology small-world:k=6 "
-        f"--byzantine 2@hubs --attack sign-flip --rounds 100 --seed {seed} --screen"
+        f"--byzantine 2@hubs --attack sign-flip --rounds 100 --seed {seed} --algorithm diffusion --screen"
     ).split()
     screened, alone, silent = read_errors(*options, "auto")
     assert screened < alone / 2
@@ -182,21 +182,23 @@ def test_the_chosen_screen_halves_the_error_of_uneven_digits_whose_hubs_attack(s
     assert read_errors(*options, "average")[0] > alone
 
 
-@pytest.mark.parametrize("is_gossip", [False, True])
-def test_the_first_run_beats_learning_alone_on_five_seeds_as_the_readme_says(is_gossip, tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_primal_dual", [False, True])
+def test_the_first_run_beats_learning_alone_on_five_seeds_as_the_readme_says(is_primal_dual, tmp_path, monkeypatch):
     pytest.importorskip("seglearn", reason="pip install 'dmtl[data]'")
     monkeypatch.chdir(tmp_path)
-    options = read_readme_options("mpirun --oversubscribe -n 10 dmtl")
-    gossip, first_error = re.search(r"end with `(.*?)`, which gives (\S+)\.", PAGES["README.md"]).groups()
-    options = [*options[:-2], *gossip.split()] if is_gossip else options
+    options = [*read_readme_options("mpirun --oversubscribe -n 10 dmtl"), "--ranks", "10"]
+    first_error = re.search(r"honest ranks: (\S+)", PAGES["README.md"])[1]
+    if is_primal_dual:
+        method, first_error = re.search(r"add `(.*?)`, which gives (\S+)\.", PAGES["README.md"]).groups()
+        options += method.split()
     runs = [run_command(*options, "--set", "twin=false", "--seed", str(seed)).stderr for seed in range(5)]
     errors, alone = np.array([re.search(r"(?s)ranks: (\S+).*?alone: (\S+)", run).groups() for run in runs], float).T
     means = [
         *map(float, re.search(r"average (\S+) and (\S+), and learning alone (\S+)\.", PAGES["README.md"]).groups())
     ]
     assert (errors < alone).all()
-    assert [errors.mean(), alone.mean()] == pytest.approx([means[is_gossip], means[2]], abs=0.003)
-    assert not is_gossip or errors[0] == pytest.approx(float(first_error), abs=0.003)
+    assert [errors.mean(), alone.mean()] == pytest.approx([means[is_primal_dual], means[2]], abs=0.003)
+    assert errors[0] == pytest.approx(float(first_error), abs=0.003)
 
 
 def draw_readme_figure(study: str, folder: str) -> list[dict[str, str]]:
@@ -210,7 +212,7 @@ def draw_readme_figure(study: str, folder: str) -> list[dict[str, str]]:
 
 def test_the_readmes_screens_break_one_attacker_beyond_their_theory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    for point in draw_readme_figure("--data digits", "attacks"):
+    for point in draw_readme_figure("--data digits --ranks 12", "attacks"):
         is_beyond = int(point["byzantine"]) > int(point["tolerates"]) and point["line"] != "step-clipping"
         assert int(point["broken"]) == is_beyond, point
 
@@ -248,8 +250,9 @@ def test_the_example_of_related_tasks_converges_and_gains_what_it_says(tmp_path,
 def test_the_readmes_screen_meets_the_standard_attacks(tmp_path, monkeypatch):
     save_readme_files(tmp_path)
     monkeypatch.chdir(tmp_path)
-    options = *read_readme_options("dmtl study examples/digits.toml"), "--seeds", "1", "--rounds", "3", "--jobs", "1"
-    assert re.search(r"(?s)worst attack.*mine.py:clip", run_command("study", "examples/digits.toml", *options).stdout)
+    options = *read_readme_options("dmtl study --data digits --ranks 16"), "--seeds", "1", "--rounds", "3"
+    done = run_command("study", "--data", "digits", "--ranks", "16", *options, "--jobs", "1")
+    assert re.search(r"(?s)worst attack.*mine.py:clip", done.stdout)
 
 
 def test_the_readme_has_at_most_1250_words():
