@@ -131,7 +131,7 @@ def sums() -> dict[str, tuple[Array, Array]]:
         graph = drawn(name, RANKS)
         values = np.random.default_rng(0).normal(size=(RANKS, 100))
         states = [Averaging(value) for value in values]
-        order = GraphInfo(Topology(graph, metropolis.on(graph)), False).roots
+        order = GraphInfo(Topology(graph, metropolis(graph).matrix), False).roots
         errors = [values - values.mean(0)]
         for _ in order:
             sent = np.array([state.x for state in states])

@@ -115,7 +115,7 @@ def run(
     ...         return self.mailbox.open()
     ...     def close(self):
     ...         pass
-    >>> node = dmtl.plan(dmtl.Config(), ranks=4).node(0)
+    >>> node = dmtl.plan(dmtl.Config(algorithm="diffusion", topology="ring"), ranks=4).node(0)
     >>> state = dmtl.run(node, Offline(node), rounds=50)
     >>> node.task.loss(state.x) < node.task.loss(node.start().x)
     True

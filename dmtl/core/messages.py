@@ -46,7 +46,7 @@ class View(NamedTuple):  # It is a tuple because one is created in every round, 
     Examples
     --------
     >>> import dmtl
-    >>> view = dmtl.plan(dmtl.Config(), ranks=4).topology.view(0)
+    >>> view = dmtl.plan(dmtl.Config(topology="ring"), ranks=4).topology.view(0)
     >>> view.sources, view.weights.round(2)
     ((1, 3), array([0.33, 0.33, 0.33]))
     """
@@ -117,7 +117,7 @@ class Outbox(NamedTuple):
     Examples
     --------
     >>> import dmtl
-    >>> node = dmtl.plan(dmtl.Config(), ranks=4).node(0)
+    >>> node = dmtl.plan(dmtl.Config(algorithm="diffusion", topology="ring"), ranks=4).node(0)
     >>> outbox, _ = node.send(node.start())
     >>> len(outbox.common), outbox.edges
     (1, None)
@@ -150,7 +150,7 @@ class Inbox(NamedTuple):
     --------
     >>> import numpy as np
     >>> import dmtl
-    >>> mailbox = dmtl.plan(dmtl.Config(), ranks=4).node(0).mailbox()
+    >>> mailbox = dmtl.plan(dmtl.Config(algorithm="diffusion", topology="ring"), ranks=4).node(0).mailbox()
     >>> mailbox.received[0] = 1.0
     >>> mailbox.received[1] = np.nan
     >>> mailbox.open().valid

@@ -69,7 +69,11 @@ def test_documented_commands_run_and_every_rank_learns(example, fewer, tmp_path)
 
     curves = run("documented", *fewer)
     # The curves of 'auto' begin at trained models.
-    untrained = run("untrained", "--algorithm", "laplacian", "--rounds", "1") if "auto" in command(example) else curves
+    untrained = (
+        run("untrained", "--algorithm", "laplacian:strength=1", "--rounds", "1")
+        if "auto" in command(example)
+        else curves
+    )
     assert len(curves) >= 4
     for (first, *_), (*_, last) in zip(untrained, curves, strict=True):
         assert last["loss"] < 0.7 * first["loss"]
