@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl._mixed import scaled_classifier
 from dmtl.algorithms._empirical_bayes import side_gossip
 from dmtl.algorithms._empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms._empirical_bayes.records import HEADER_LENGTH
@@ -34,7 +35,9 @@ def measure_log_loss(algorithm, **options):
 def test_auto_keeps_the_gain_of_gossip_and_ranks_that_cannot_afford_it_use_the_records(monkeypatch):
     log_loss = measure_log_loss("auto")
     assert log_loss < 1.05 * measure_log_loss("laplacian:strength=auto", screen="median")
-    monkeypatch.setattr(side_gossip, "_MAX_ENTRIES", 0)
+    assert side_gossip._MAX_ENTRIES == scaled_classifier._MAX_ENTRIES  # So large a rank fits no candidates either.
+    for module in (side_gossip, scaled_classifier):
+        monkeypatch.setattr(module, "_MAX_ENTRIES", 0)
     assert 1.1 * log_loss < measure_log_loss("auto") < measure_log_loss("local:best=true")
 
 

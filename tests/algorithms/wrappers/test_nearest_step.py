@@ -20,7 +20,7 @@ CLUSTERS = {"data": "synthetic:rows=40,features=12,clusters=3", "test": 0.7, "ra
 
 def measure_error(metric="test_rmse", **settings):
     run = run_once("", {"rounds": 20, "twin": False, "eval_every": 10**6} | settings)
-    return np.mean([row[metric] for row in run.rows])
+    return np.mean([row[metric] for row in run.rows if not row["byzantine"]])
 
 
 def compare_with_alone(metric="test_rmse", **settings):
