@@ -51,7 +51,7 @@ def find_rare_cells(x: Mat, groups: Groups, min_count: int) -> Mask:
 def find_rare_columns(x: Any, groups: Groups, min_count: int) -> Mask:
     """Return whether each column of a dense or sparse ``x`` (m, p) is rare."""
     if not is_sparse(x):
-        return np.any(find_rare_cells(x, groups, min_count), axis=0)
+        return np.asarray(find_rare_cells(x, groups, min_count).any(axis=0))
     columns = x.tocsc()
     units = np.arange(x.shape[0]) if groups is None else groups
     is_rare = np.full(x.shape[1], 0 < len(set(units)) < min_count)

@@ -16,12 +16,11 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.task import Smooth, Task
 from dmtl.data.sparse import is_sparse
 from dmtl.experiment._checked_run import get_datasets, get_tasks
-from dmtl.experiment._defence._neural_screen import NEURAL_LOSSES
 from dmtl.experiment._planner.decisions import has_auto_screen
 from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.personalising import PERSONALISABLE_LOSSES
 from dmtl.experiment._planner.strength import find_obstacle_to_learning
-from dmtl.experiment.config import is_stated
+from dmtl.experiment.config import NEURAL_LOSSES, is_stated
 from dmtl.experiment.registry import UNSTATED
 from dmtl.experiment.settings import read_spec
 from dmtl.experiment.specs import Spec, make_from_spec

@@ -56,7 +56,8 @@ def _migrate_run_settings(stored: Mapping[str, Any], number: int) -> dict[str, A
 
 def migrate_study_run(record: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a stored run of a study as today's."""
-    fields = {"release": None} | {name: value for name, value in record.items() if name != "is_judged_whole"}
+    fields: dict[str, Any] = {"release": None, **record}
+    fields.pop("is_judged_whole", None)
     if fields["release"] is None:  # A run on MPI ranks may have the date of its last event as 'time'.
         fields["rows"] = [
             {name: value for name, value in dict(row).items() if not (name == "time" and (value or 0) > 1e9)}

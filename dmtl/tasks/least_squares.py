@@ -148,7 +148,7 @@ def _compress_rows(part: Part) -> Part:
     for first in range(0, len(part.y), _BLOCK_ROWS):
         block = to_double_precision(select_rows(part, slice(first, first + _BLOCK_ROWS)))
         table = scale_rows(block._replace(x=np.column_stack((block.x, block.y))))
-        triangle = np.linalg.qr(np.concatenate((triangle, table)), mode="r")
+        triangle = np.asarray(np.linalg.qr(np.concatenate((triangle, table)), mode="r"))
     triangle = (triangle * np.sqrt(len(triangle) / len(part.y))).astype(part.x.dtype)
     weights: dict[str, Any] = {} if part.weights is None else {"weights": np.ones_like(triangle[:, -1])}
     return part._replace(x=triangle[:, :-1].copy(), y=triangle[:, -1].copy(), **weights)

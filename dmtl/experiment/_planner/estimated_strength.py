@@ -136,7 +136,7 @@ def _gather_spread(plan: Plan) -> TaskSpread | None:
         noise = 1.0
         if task.has_noise:  # This is the noise variance with the highest evidence.
             squares = 2 * task.misfit(model) + model[:slope_count] @ model[:slope_count] / variance
-            noise = squares / (len(rows.y) - task.intercepts)
+            noise = float(squares / (len(rows.y) - task.intercepts))
         return np.array([len(rows.y), variance, noise, model[slope_count:] @ level_direction])
 
     def sketch(task: Likelihood, rows: Observations) -> Vec:

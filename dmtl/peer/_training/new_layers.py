@@ -95,7 +95,8 @@ class NewLayers:
 def _take_sample(matrix: FlatTensors) -> Vec:
     indices = np.random.default_rng(0).choice(matrix.size, min(matrix.size, _MAX_SAMPLE_LENGTH), replace=False)
     sample: Vec = matrix.to_vector()[indices].astype(float)
-    return sample - sample.mean()
+    sample -= sample.mean()
+    return sample
 
 
 def _hash_row(row: Vec) -> Vec:

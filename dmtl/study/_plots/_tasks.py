@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -127,7 +127,7 @@ def _draw_panel(axes: Axes, records: Records, all_lines: Sequence[str]) -> None:
         x = np.array([tasks[point["task"]] for point in points]) + 0.7 * (index + 0.5) / len(all_lines) - 0.35
         y, spread, seeds = np.array([[point[key] for point in points] for key in ("gain", "spread", "seeds")], float)
         colour = COLOURS[index % len(COLOURS)]
-        style = {"marker": "osD^vPX"[index % 7], "markersize": 3 if is_named else 1.5, "color": colour}
+        style: dict[str, Any] = {"marker": "osD^vPX"[index % 7], "markersize": 3 if is_named else 1.5, "color": colour}
         axes.plot(x, y, linestyle="", label=escape_label(line) if points else "", **style)
         bars.append((x[seeds > 2], (y - spread)[seeds > 2], (y + spread)[seeds > 2], colour))
     for index in range(0, len(tasks), 2) if is_named else ():
