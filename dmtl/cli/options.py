@@ -220,10 +220,13 @@ def make_settings_reader(flags: dict[str, Any], quiet: bool = True) -> Callable[
     def read_settings() -> dict[str, Any]:
         saved_run_settings = None
         if resume:
+            from dmtl.experiment.stages._recorded_graph import refer_to_stored_graph
             from dmtl.results._submission import check_experiment, get_submitted_experiment
             from dmtl.results.checkpoints import read_saved_settings
 
-            saved_run_settings = {**read_saved_settings(Path(resume)), "out": resume}
+            saved_run_settings = refer_to_stored_graph(read_saved_settings(Path(resume)), Path(resume)) | {
+                "out": resume
+            }
         if path or resume or "start_from" in stated_options or "assignments" in stated_options:
             typed_values = [value for key, value in stated_options.items() if key not in ("config", "assignments")]
             texts = [str(value) for value in (*typed_values, *stated_options.get("assignments", ()))]
