@@ -8,6 +8,7 @@ import dmtl
 from dmtl._mixed.likelihoods import expand_loss
 from dmtl.algorithms.common.slopes import compute_null_gradient
 from dmtl.data._exposure import blend_exposed_rows
+from dmtl.experiment._alone import score_baseline
 from dmtl.experiment._summed_rows import SummedRows
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -91,3 +92,27 @@ def test_the_only_patient_with_one_row_is_in_no_nested_summary():
     rows = SummedRows(x, y, groups, 3, np.ones(61, np.bool_), None).leave_out_exposed(x, y, 9, rng.permutation(61))
     assert 1 not in np.bincount(groups[rows.is_shared])
     assert rows.is_shared.sum() >= 45
+
+
+@pytest.mark.parametrize(
+    "settings", [{"algorithm": "laplacian:strength=1"}, {"algorithm": "hedged-stream", "stream": 4}]
+)
+def test_learning_alone_is_scored_without_blending(settings, tmp_path):
+    for site in range(3):
+        table = draw_site(40, site).assign(odd=1 * (np.arange(40) % 8 == 0), rare=1 * (np.arange(40) < 2 + 9 * site))
+        table.assign(y=table.y + 5 * table.x1).to_csv(tmp_path / f"{site}.csv", index=False)
+    data = f"{tmp_path},target=y,min_count=3"
+    plan = dmtl.plan(dmtl.Config(data=data, topology="complete", rounds=8, **settings))
+    scores = score_baseline(plan, [plan.node(rank) for rank in range(3)])
+    assert "features averaged" in " ".join(plan.private_notes([0]))
+    errors = dmtl.simulate("complete", data=data, rounds=8, **settings | {"algorithm": "local:best=true"}).summary()
+    assert [scores[rank]["test_rmse"] for rank in range(3)] == pytest.approx([*errors.test_rmse])
+
+
+def test_blended_rows_keep_a_linear_relation(tmp_path):
+    tables = [draw_site(40, seed).assign(rare=1 * (np.arange(40) < 1 + 9 * seed)) for seed in range(3)]
+    tables = [table.assign(y=5 * table.x1 - table.x2 + table.rare) for table in tables]
+    plan = plan_sites(tables, tmp_path, 3, algorithm="empirical-bayes")
+    rows = plan.node(0).task._get_observations()
+    assert "features averaged" in " ".join(plan.private_notes([0]))
+    assert rows.x @ np.linalg.lstsq(rows.x, rows.y)[0] == pytest.approx(rows.y)

@@ -243,3 +243,25 @@ def test_a_pickled_component_names_its_settings_and_one_with_too_many_values_is_
 def test_a_call_of_run_that_was_meant_for_simulate_says_so(keywords):
     with pytest.raises(TypeError, match=r"call dmtl\.simulate"):
         package.run("ring", **keywords)
+
+
+@pytest.mark.parametrize("settings", [{"method": "auto"}, {"method": "network-lasso"}, {"screen": "auto"}])
+def test_a_loop_that_was_saved_on_the_default_ring_goes_on_with_other_neighbours(settings):
+    saved = {}
+
+    def train(steps, **graph):
+        with package.join(**settings, **graph) as peer:
+            model, state = saved.get(peer.rank, (np.zeros(4), None))
+            if state:
+                peer.load_state_dict({key: value for key, value in state.items() if key != "version"})
+            for _ in range(steps):
+                model -= 0.1 * (model - 1 - peer.rank / 100)
+                peer.average(model)
+            saved[peer.rank] = model, peer.state_dict()
+        return model
+
+    package.spawn(lambda: train(5, topology="ring"), ranks=5)
+    with pytest.warns(UserWarning, match=f"saved on a ring|{EARLIER}") as warnings:
+        final_models = package.spawn(lambda: train(60), ranks=5)
+    assert sum("saved on a ring" in str(warning.message) for warning in warnings) == 1
+    np.testing.assert_allclose(final_models, 1.02, atol=0.04)
