@@ -40,7 +40,7 @@ def _find_strength(attack: Any, round: int | None) -> float | None:
     The result is None for an attack of another kind, and for one that sleeps.
     """
     if is_instance_of(attack, "dmtl.attacks.sleeper:Sleeper"):
-        return _find_strength(attack.inner, round) if round is None or attack._is_attack_round(round) else None
+        return _find_strength(attack.inner, round) if round is None or attack.is_attack_round(round) else None
     kind = f"{type(attack).__module__}:{type(attack).__name__}"  # A subclass may send something else.
     if kind == "dmtl.attacks.dissensus:Dissensus":
         return cast(float, attack.eps)

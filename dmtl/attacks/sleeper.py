@@ -54,7 +54,7 @@ class Sleeper(Wrapping):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, memory = self.inner(outbox, inbox, memory, task, view)
-        return (malicious if self._is_attack_round(view.round) else outbox.copy()), memory
+        return (malicious if self.is_attack_round(view.round) else outbox.copy()), memory
 
-    def _is_attack_round(self, round: int) -> bool:
+    def is_attack_round(self, round: int) -> bool:
         return round >= self.t0 and (not self.on or (round - self.t0) % (self.on + self.off) < self.on)
