@@ -22,7 +22,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist worksteal --durations=20
 TIERS := not long and not release and not slow
-QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_node_batches.py
+QUICK_TESTS := tests/core tests/settings tests/planner tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
 .PHONY: help setup quick test test-long test-release test-slow test-all accuracy durations test-mpis matrix check format docs dist release bench benchmarks clean

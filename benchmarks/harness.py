@@ -28,9 +28,9 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Vec
-from dmtl.experiment.registry import find_component
 from dmtl.network.topology import Topology
 from dmtl.screens.average import Average
+from dmtl.settings.registry import find_component
 
 GRAPHS = ("ring", "4-regular")
 ROOT = Path(__file__).resolve().parent.parent

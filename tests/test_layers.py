@@ -16,8 +16,8 @@ import pytest
 
 PACKAGE = Path(__file__).parent.parent / "dmtl"
 FOLDERS = (
-    *("core", "_linear", "_mixed", "_inputs", "network", "data", "tasks", "screens", "attacks", "algorithms"),
-    *("formats", "experiment", "results", "runtime", "api", "study", "peer", "cli"),
+    *("core", "inputs", "stats", "network", "data", "tasks", "screens", "attacks", "algorithms"),
+    *("formats", "settings", "planner", "results", "runtime", "mpi", "api", "study", "peer", "cli"),
 )
 """a folder imports from itself and from those before it"""
 APART = {"screens", "attacks", "algorithms", "tasks"}
@@ -26,14 +26,22 @@ IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "t
 NOT_OURS = ("reader._dtype", "os._exit", "._make", "layer._buffers", "layer._parameters", "logger._version")
 """attributes of libraries that have the name of a private one of dmtl"""
 PLAIN_RUN = (
-    *("cli.main", "cli._commands.runs", "cli.start", "cli._closing", "results.ending", "results.baseline"),
-    *("runtime.mpi.backend", "runtime.mpi.sync", "runtime.local.backend", "data.synthetic", "tasks.least_squares"),
+    *(
+        "cli.main",
+        "cli._commands.runs",
+        "cli.start",
+        "cli._closing",
+        "results.verdict.ending",
+        "results.scores.baseline",
+    ),
+    *("mpi.backend", "mpi.sync", "runtime.local.backend", "data.synthetic", "tasks.least_squares"),
     *("algorithms.one_model.diffusion", "algorithms.one_model.pdmm", "algorithms.coupled.laplacian"),
     *("algorithms.coupled.local", "screens.trimmed_mean", "attacks.alie"),
 )
 """the modules from which an attacked run of a gossip or primal-dual method loads all others"""
 BEYOND_THE_CORE = re.compile(
-    r"_mixed|_linear|api\.(?!simulate)|study|peer|data\.(tables|file)|results\.(_model|report)|experiment\._auto"
+    r"stats|api\.(?!simulate)|study|peer|data\.(tables|file)|results\.(models|report)"
+    r"|planner\.methods\.(auto|directed|mixed_setup|sealed_setup|step_size)"
     r"|algorithms\.(?!common|consensus|coupled|one_model|wrappers($|\.until|\.wrapped))"
     r"|cli\.(_fit|_summary|_columns|_disclosure|_figures|_drawing|_trust|_commands\.(models|studies))"
     r"|cli\.(predict|study|report|leaderboard|reproduce|watch)"
@@ -41,44 +49,33 @@ BEYOND_THE_CORE = re.compile(
 """statistics, reports, tables and other methods, which ARCHITECTURE.md lets a maintainer leave unread"""
 WAYS_OUT_OF_THE_CORE = {
     "algorithms.coupled.local": {"algorithms.local_steps.steps"},
-    "cli._closing": {"results._model.flagged"},
+    "cli._closing": {"results.models.flagged"},
     "data.pool": {"data.tables.schema"},
-    "experiment._stored_inference": {"_mixed.coding", "data.tables.schema"},
-    "experiment.saved_models": {"data.tables.schema"},
-    "experiment.specs": {"algorithms.penalties.penalty"},
-    "experiment.user_code": {"algorithms.penalties.penalty"},
-    "results._closing": {"results.report.formatting"},
-    "results._defence": {"results._model.fit_record", "results._model.summary"},
-    "results._method_advice": {"results._model.class_scores"},
-    "results._ranking": {"results._model.class_scores"},
-    "results._verdict": {"results.report.formatting"},
-    "results.baseline": {"results.report.reader"},
-    "results.ending": {
-        "results._model.class_scores",
-        "results.report.formatting",
-        "results.report.metrics",
-        "results.report.reader",
-    },
-    "results.final": {"results._model.model_file"},
-    "results.recorder": {"results._model.class_scores"},
-    "tasks._evidence": {"_linear.ridge_prior", "_linear.spectrum"},
+    "planner.common.stored_inference": {"stats.mixed.coding", "data.tables.schema"},
+    "planner.common.saved_models": {"data.tables.schema"},
+    "settings.specs": {"algorithms.penalties.penalty"},
+    "settings.user_code": {"algorithms.penalties.penalty"},
+    "results.verdict.defence": {"results.models.fit_record", "results.models.summary"},
+    "results.final": {"results.models.model_file"},
+    "results.scores.reader": {"algorithms.wrappers._search_record"},
+    "results.verdict.metrics": {"algorithms.regularised._screened.method"},
+    "tasks._evidence": {"stats.linear.ridge_prior", "stats.linear.spectrum"},
 }
 """the imports at the top of a file by which a plain run gets there; remove one if you can, and add none"""
 LOADED_BEYOND_THE_CORE = """
-_linear _linear.numerics _linear.posterior _linear.ridge_prior _linear.spectrum _mixed _mixed.alone
-_mixed.coding _mixed.counts _mixed.likelihoods _mixed.marginal _mixed.scaled_classifier _mixed.screen _mixed.sparse
-_mixed.summary algorithms._alone algorithms._empirical_bayes algorithms._empirical_bayes.averaging
-algorithms._empirical_bayes.candidates algorithms._empirical_bayes.judging algorithms._empirical_bayes.numbers
-algorithms._empirical_bayes.records algorithms._empirical_bayes.rows algorithms._empirical_bayes.unseen
-algorithms._relay algorithms._relay._claim algorithms._relay.limit algorithms._relay.seal algorithms.local_steps
-algorithms.local_steps.steps algorithms.penalties algorithms.penalties.penalty algorithms.regularised
-algorithms.regularised._screened algorithms.regularised._screened.method algorithms.wrappers._search_record
-data.tables data.tables._formula data.tables._formula.bases data.tables._formula.expressions
-data.tables._formula.terms data.tables._labels data.tables._labels.codebook data.tables.schema results._model
-results._model.class_scores results._model.fit_record results._model.flagged
-results._model.model_choice results._model.model_file results._model.summary results.report results.report.formatting
-results.report.message_status results.report.metrics
-results.report.reader results.report.summary
+algorithms._alone algorithms._relay algorithms._relay._claim algorithms._relay.limit algorithms._relay.seal
+algorithms.auto algorithms.auto.empirical_bayes algorithms.auto.empirical_bayes.averaging
+algorithms.auto.empirical_bayes.candidates algorithms.auto.empirical_bayes.judging
+algorithms.auto.empirical_bayes.numbers algorithms.auto.empirical_bayes.records algorithms.auto.empirical_bayes.rows
+algorithms.auto.empirical_bayes.unseen algorithms.local_steps algorithms.local_steps.steps algorithms.penalties
+algorithms.penalties.penalty algorithms.regularised algorithms.regularised._screened
+algorithms.regularised._screened.method algorithms.wrappers._search_record data.tables data.tables._formula
+data.tables._formula.bases data.tables._formula.expressions data.tables._formula.terms data.tables._labels
+data.tables._labels.codebook data.tables.schema results.models results.models.fit_record results.models.flagged
+results.models.model_choice results.models.model_file results.models.summary stats stats.linear stats.linear.numerics
+stats.linear.posterior stats.linear.ridge_prior stats.linear.spectrum stats.mixed stats.mixed.alone stats.mixed.coding
+stats.mixed.counts stats.mixed.likelihoods stats.mixed.marginal stats.mixed.scaled_classifier stats.mixed.screen
+stats.mixed.sparse stats.mixed.summary
 """
 """all such modules that a plain attacked run of a classifier loads, by whatever import; the same rule holds"""
 
@@ -260,7 +257,7 @@ def test_mpi_and_torch_are_imported_in_one_place_each_and_torch_for_loops_of_one
     for name, path in modules().items():
         known = {module.split(".")[0] for module in imports(path, anywhere=name != "tasks._torch_model")}
         assert "torch" not in known or name.startswith(("peer.", "study.published._")), name
-        assert "mpi4py" not in known or name.startswith("runtime.mpi."), name
+        assert "mpi4py" not in known or name.startswith("mpi."), name
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ import pytest
 RANK = """
 import sys
 import dmtl.cli.main, dmtl.cli.start
-from dmtl.experiment._defence.twin_plan import plan_twin
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.derived.twin_plan import plan_twin
+from dmtl.settings.config import parse_config
+from dmtl.planner.plan import plan_for_runner
 from dmtl.results.recorder import score_baseline
 
 settings = {"algorithm": "laplacian", "topology": "complete", "byzantine": {0: "sign-flip"}, "screen": "auto"}
@@ -24,7 +24,7 @@ print(*sys.modules)
 WHOLE_JOB = """
 import sys
 from dmtl.__main__ import main
-from dmtl.runtime.mpi.backend import MpiBackend
+from dmtl.mpi.backend import MpiBackend
 
 end_job = MpiBackend.exit
 
@@ -39,9 +39,19 @@ main()
 COMMAND = "import atexit, sys; from dmtl.__main__ import main; atexit.register(lambda: print(*sys.modules)); main()"
 UNUSED = (
     *("scipy", "pandas", "sklearn", "torch", "numba", "matplotlib", "rich"),
-    *("dmtl._mixed.fit", "dmtl.algorithms._mixed_model", "dmtl.algorithms._median_pull", "dmtl.algorithms.lifts"),
+    *(
+        "dmtl.stats.mixed.fit",
+        "dmtl.algorithms.auto.mixed_model",
+        "dmtl.algorithms.auto.median_pull",
+        "dmtl.algorithms.lifts",
+    ),
     *("dmtl.algorithms.one_model", "dmtl.attacks.forge", "dmtl.data.file", "dmtl.data.tables.table"),
-    *("dmtl.experiment._auto", "dmtl.experiment._tuning_folds", "dmtl.results.report", "dmtl.runtime.links.arrivals"),
+    *(
+        "dmtl.planner.methods.auto",
+        "dmtl.planner.building.tuning_folds",
+        "dmtl.results.report",
+        "dmtl.runtime.links.arrivals",
+    ),
     *("importlib.metadata", "dmtl.algorithms.wrappers.certified", "dmtl.algorithms.wrappers.personal"),
     *("numpy.ma", "dmtl.tasks.torch", "dmtl.algorithms.wrappers.regrouped", "dmtl.cli._commands.models"),
     *("dmtl.algorithms.wrappers.streamed", "dmtl.algorithms.wrappers.tuned"),
@@ -59,8 +69,8 @@ def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpir
     options = "--algorithm laplacian --topology complete --byzantine 1 --attack sign-flip --screen auto --rounds 5"
     done = mpirun(4, "-c", WHOLE_JOB, "run", *options.split(), "--quiet", "--out", str(tmp_path / "run"))
     assert done.returncode == 0, done.stderr
-    modules = {*done.stdout.split(), "dmtl.runtime.mpi.roll_call"}  # A rank loads this if it has to wait.
-    assert "dmtl.runtime.mpi.sync" in modules
+    modules = {*done.stdout.split(), "dmtl.mpi.roll_call"}  # A rank loads this if it has to wait.
+    assert "dmtl.mpi.sync" in modules
     assert not set(UNUSED) & modules
     assert sum(name.startswith("dmtl.") for name in modules) <= 350
 
@@ -69,8 +79,8 @@ def test_the_rank_that_reports_a_plain_run_loads_neither_tuning_nor_the_method_f
     command = [sys.executable, "-c", COMMAND, "run", "--ranks", "3", "--rounds", "2", "--out", str(tmp_path / "run")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
-    assert "dmtl.results.report.reader" in done.stdout.split()
-    assert not {"dmtl.algorithms.wrappers.tuned", "dmtl.algorithms._median_pull"} & set(done.stdout.split())
+    assert "dmtl.results.scores.reader" in done.stdout.split()
+    assert not {"dmtl.algorithms.wrappers.tuned", "dmtl.algorithms.auto.median_pull"} & set(done.stdout.split())
 
 
 def test_a_run_on_one_file_and_its_report_load_neither_plug_ins_nor_figures(tmp_path):
@@ -85,5 +95,5 @@ def test_a_run_on_one_file_and_its_report_load_neither_plug_ins_nor_figures(tmp_
     unused = {"importlib.metadata", "networkx", "scipy", "matplotlib", "dmtl.algorithms.lifts", "dmtl.study"}
     assert not unused & list_modules("run --data rows.npz --algorithm pdmm --topology complete --out run")
     modules = list_modules("report run")
-    assert not {*unused, "dmtl.experiment.plan", "dmtl.runtime.runner"} & modules
+    assert not {*unused, "dmtl.planner.plan", "dmtl.runtime.runner"} & modules
     assert sum(name.startswith("dmtl.") for name in modules) <= 250

@@ -21,7 +21,7 @@ import dmtl
 from benchmarks.harness import parser, say, table
 from dmtl.algorithms._relay import selection
 from dmtl.data import Dataset
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import LeastSquares, Softmax
 

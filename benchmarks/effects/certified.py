@@ -34,7 +34,7 @@ from benchmarks.effects.simulated_sites import (
     list_effects,
 )
 from benchmarks.harness import parser, table
-from dmtl._mixed.findings import Findings
+from dmtl.stats.mixed.findings import Findings
 
 EFFECTS = {"slope": 1, "treatment": 2}
 DEVIATIONS = {"slope": 0.4, "treatment": 1.0}

@@ -16,7 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.effects.simulated_sites import SCENARIOS, find_half_widths, fit_study, list_effects
 from benchmarks.harness import parser
-from dmtl._mixed.findings import Findings
+from dmtl.stats.mixed.findings import Findings
 
 
 def measure(name: str, draws: int) -> list[str]:

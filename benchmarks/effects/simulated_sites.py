@@ -12,17 +12,17 @@ from typing import NamedTuple
 import numpy as np
 from scipy.special import expit, stdtrit
 
-from dmtl._mixed.coding import Coding
-from dmtl._mixed.effect_table import tabulate_effects
-from dmtl._mixed.findings import Findings
-from dmtl._mixed.fit import Fit
-from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
-from dmtl._mixed.summary import Design, factorise_all
 from dmtl.algorithms._relay.schedule import count_passes
 from dmtl.core._inference import EffectRow
 from dmtl.core._summary import Summary
 from dmtl.data import Dataset
-from dmtl.experiment.specs import make_from_spec
+from dmtl.settings.specs import make_from_spec
+from dmtl.stats.mixed.coding import Coding
+from dmtl.stats.mixed.effect_table import tabulate_effects
+from dmtl.stats.mixed.findings import Findings
+from dmtl.stats.mixed.fit import Fit
+from dmtl.stats.mixed.own_task import fit_own_tasks, make_own_tasks
+from dmtl.stats.mixed.summary import Design, factorise_all
 
 FAMILIES = {"least-squares": "gaussian", "logistic": "bernoulli", "poisson": "poisson"}
 

@@ -13,10 +13,10 @@ import networkx as nx
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import metropolis, parser, table
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.topology import compute_topology_facts
 from dmtl.results.report.figures import COLOURS, make_empty_figure, render_png
 from dmtl.results.report.layouts import lay_out_graph
+from dmtl.settings.specs import make_from_spec, parse_spec
 
 RANKS = 16
 IN_TABLE = ("star", "ring", "torus", "random-regular:d=6", "complete")

@@ -24,9 +24,9 @@ from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.amtl import AMTL
 from dmtl.algorithms.coupled.laplacian import Laplacian
-from dmtl.experiment.registry import find_component
 from dmtl.network.topology import Topology
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
+from dmtl.settings.registry import find_component
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 

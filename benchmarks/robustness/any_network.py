@@ -22,8 +22,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import parser, table
-from dmtl.algorithms._mixed_model.byzantine import ByzantineGossip
-from dmtl.algorithms._mixed_model.state import State
+from dmtl.algorithms.auto.mixed_model.byzantine import ByzantineGossip
+from dmtl.algorithms.auto.mixed_model.state import State
 from dmtl.core._joint import Member
 from dmtl.core.types import Block, Inbox, Mix, Task, Vec, View
 
@@ -96,7 +96,7 @@ class TimedEquivocator(ByzantineGossip):
 
 def time_equivocators(**timing: Any) -> Any:
     """Return a context in which the ranks of 'forge:relay=equivocate' are ``TimedEquivocator``."""
-    return patch("dmtl.experiment._auto.mixed_setup.ByzantineGossip", partial(TimedEquivocator, **timing))
+    return patch("dmtl.planner.methods.mixed_setup.ByzantineGossip", partial(TimedEquivocator, **timing))
 
 
 def measure_errors(name: str, seed: int, **changes: Any) -> tuple[Vec, int]:

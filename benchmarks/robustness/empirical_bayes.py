@@ -16,10 +16,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import parser, table
 from dmtl.algorithms._alone import fit_baseline_models
-from dmtl.attacks._directions import normalise_vector
-from dmtl.attacks._echo import iterate_victims
-from dmtl.attacks._harm import find_harmful_direction, refit_model
 from dmtl.attacks._primal_dual import shift_votes
+from dmtl.attacks.common.directions import normalise_vector
+from dmtl.attacks.common.echo import iterate_victims
+from dmtl.attacks.common.harm import find_harmful_direction, refit_model
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.types import Block, Inbox, Vec, View

@@ -11,10 +11,10 @@ import numpy as np
 import dmtl
 from dmtl.attacks.silent import Silent
 from dmtl.core.errors import DivergedError
-from dmtl.experiment._checked_run import copy_plan
-from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES
-from dmtl.experiment.plan import Byzantine, plan_for_runner
+from dmtl.planner.checked_run import copy_plan
+from dmtl.planner.plan import Byzantine, plan_for_runner
 from dmtl.runtime.runner import Runner
+from dmtl.settings.families import DEFENDED_RELATIVES, FAMILIES
 
 Draw = dict[str, str]
 

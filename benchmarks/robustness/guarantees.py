@@ -33,7 +33,7 @@ from benchmarks.robustness.guarantee_draws import (
     measure_errors,
     plan_trial,
 )
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
 
 ROUNDS = 30
 LONG_ROUNDS = 600

@@ -23,10 +23,10 @@ import dmtl
 from benchmarks.harness import ROOT, parser, say, table
 from benchmarks.robustness.outnumbered import SUITE
 from benchmarks.runner.journal import Journal
-from dmtl.attacks._directions import normalise_vector
-from dmtl.attacks._echo import iterate_victims
-from dmtl.attacks._received import Rushing
 from dmtl.attacks._rewind import Rewind
+from dmtl.attacks.common.directions import normalise_vector
+from dmtl.attacks.common.echo import iterate_victims
+from dmtl.attacks.common.received import Rushing
 from dmtl.core.types import Block, Inbox, Task, View
 
 MLP = {"data": "mnist", "test": 0.25, "partition": "dirichlet:alpha=0.5", "test_set": "common", "rounds": 200}

@@ -24,9 +24,9 @@ from benchmarks.harness import ROOT, parser, say, table
 from benchmarks.robustness.network_attack import reveal_updates
 from benchmarks.runner.journal import Journal
 from dmtl.algorithms.local_steps.steps import Moments, run_adam
-from dmtl.experiment.options import parse_options
-from dmtl.experiment.settings import merge_options
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.options import parse_options
+from dmtl.settings.settings import merge_options
 from dmtl.tasks.rows import Part
 
 SITES = f"--data {Path(__file__).with_name('network_sites.py')}:Sites:folder={{}},table="

@@ -20,8 +20,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import mnist, parser, require_data, table
 from benchmarks.robustness.personalised import evaluate
-from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks._neighbourhoods import Observation
+from dmtl.attacks.common.directions import normalise_vector
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import DivergedError
 from dmtl.core.types import Block, Inbox, View

@@ -22,11 +22,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import parser, say, table
-from dmtl.attacks._directions import normalise_vector
-from dmtl.attacks._echo import iterate_victims
-from dmtl.attacks._received import Rushing
+from dmtl.attacks.common.directions import normalise_vector
+from dmtl.attacks.common.echo import iterate_victims
+from dmtl.attacks.common.received import Rushing
 from dmtl.core.types import Block, Inbox, Mat, Mixed, Task, Vec, View
-from dmtl.experiment._defence._neural_screen import _PULL_TOLERANCE
+from dmtl.planner.screening.neural_screen import _PULL_TOLERANCE
 from dmtl.screens import StepClipping
 from dmtl.study._suite import STANDARD_ATTACKS
 

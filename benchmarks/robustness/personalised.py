@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import dmtl
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.runner import Runner
 
 

@@ -29,8 +29,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import ONE_THREAD, parser, say, table
 from benchmarks.robustness.scenarios import LOSSES, Scenario, draw_scenario
-from dmtl.experiment.options import parse_options
-from dmtl.experiment.settings import merge_options
+from dmtl.settings.options import parse_options
+from dmtl.settings.settings import merge_options
 from dmtl.study._results import check_open
 from dmtl.study.runs import Done, compute_and_store_runs, read_stored_runs, run_once
 

@@ -21,9 +21,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import parser, say, table
-from dmtl.attacks._directions import normalise_vector
-from dmtl.attacks._echo import iterate_victims
-from dmtl.attacks._received import Rushing
+from dmtl.attacks.common.directions import normalise_vector
+from dmtl.attacks.common.echo import iterate_victims
+from dmtl.attacks.common.received import Rushing
 from dmtl.core.types import Block, Inbox, Task, View
 
 ATTACKERS = [2, 7]

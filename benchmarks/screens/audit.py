@@ -19,7 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import parser, say, table
 from dmtl.core.types import ProtocolAttack
-from dmtl.experiment.registry import BUILTIN, find_component
+from dmtl.settings.registry import BUILTIN, find_component
 from dmtl.study._suite import STANDARD_ATTACKS
 
 JOB = {

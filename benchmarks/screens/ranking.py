@@ -21,10 +21,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from benchmarks.harness import ROOT, parser, say, table
 from benchmarks.runner.journal import Journal, Run, add_changed_flag
 from benchmarks.runner.summaries import summarise_screens
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.settings import resolve_entries
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import BUILTIN
+from dmtl.settings.settings import resolve_entries
 from dmtl.study._planning import plan_study
 from dmtl.study._references import make_baseline_config
 from dmtl.study._suite import STANDARD_ATTACKS, expand_suite

@@ -29,7 +29,7 @@ began, seconds = time.perf_counter(), []
 from dmtl.__main__ import main
 from dmtl.cli import _closing
 from dmtl.formats.host_files import HostFiles
-from dmtl.runtime.mpi.backend import MpiBackend
+from dmtl.mpi.backend import MpiBackend
 from dmtl.runtime.run_files import RunFiles
 
 def time_calls(owner, name, is_timed):
@@ -51,7 +51,7 @@ time_calls(RunFiles, "flush", lambda _: True)
 time_calls(MpiBackend, "together", lambda _, work: work.__name__ == "claim")
 
 def time_wait_and_leave(backend, states, leave=MpiBackend.leave):
-    from dmtl.runtime.mpi import shutdown  # It may be imported only once MPI has started.
+    from dmtl.mpi import shutdown  # It may be imported only once MPI has started.
     time_calls(shutdown, "wait_for_finish", lambda _, ranks, *__: not ranks & backend._neighbours)
     leave(backend, states)
 

@@ -88,7 +88,7 @@ def run_dmtl(given: argparse.Namespace) -> dict[str, float]:
         except SystemExit as ending:
             if ending.code:
                 raise
-        from dmtl.results.report.reader import read_run
+        from dmtl.results.scores.reader import read_run
 
         errors = [rank.get_last("test_error") for rank in read_run(Path(folder, "run")).honest]
     return {"error": sum(errors) / len(errors), "evaluating": sum(seconds), "evaluations": len(seconds)}

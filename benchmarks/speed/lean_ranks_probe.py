@@ -75,18 +75,18 @@ def main(folder: Path) -> None:
     gc.disable()  # The command would import in the same way.
     from dmtl.__main__ import main as run_command
     from dmtl.cli import start
+    from dmtl.mpi import stalls
+    from dmtl.mpi.world import start_mpi
     from dmtl.runtime import connected
     from dmtl.runtime._twin import Twin
-    from dmtl.runtime.mpi import stalls
-    from dmtl.runtime.mpi.world import start_mpi
 
     gc.freeze()
     gc.enable()
     began = process_time()
     rank = watch.exclude(start_mpi)(True).rank
     mpi_seconds = process_time() - began
-    from dmtl.runtime.mpi.notices import Notices
-    from dmtl.runtime.mpi.requests import Connections
+    from dmtl.mpi.notices import Notices
+    from dmtl.mpi.requests import Connections
 
     stalls.watch_for_stall = watch.exclude_block(stalls.watch_for_stall)
     for owner, name in ((Connections, "wait"), (Notices, "wait"), (Notices, "wait_at_barrier")):

@@ -16,9 +16,9 @@ from typing import Any
 
 import dmtl.cli.start  # noqa: F401  # A rank has these modules in its memory.
 from dmtl.data.collective import Collective
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.memory import keep_freed_memory
+from dmtl.settings.config import parse_config
 
 RANK = 1
 

@@ -31,11 +31,11 @@ import dmtl
 from benchmarks.harness import parser, say, table
 from benchmarks.speed import many_tasks_data, many_tasks_replay
 from benchmarks.speed.scaling_jobs import Run, measure_command
-from dmtl.algorithms._mixed_model.flooding import ProcessFlooding
-from dmtl.algorithms._mixed_model.records import encode_summaries
 from dmtl.algorithms._relay.seal import Author
+from dmtl.algorithms.auto.mixed_model.flooding import ProcessFlooding
+from dmtl.algorithms.auto.mixed_model.records import encode_summaries
 from dmtl.core._joint import Member
-from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.planner.plan import Plan, plan_for_runner
 from dmtl.runtime.simulated import run_nodes
 
 PROBLEMS = {"numbers": "rows=60,features=20", "classes": "rows=200,features=40,classes=5"}

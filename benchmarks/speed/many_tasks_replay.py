@@ -16,7 +16,7 @@ from typing import Any
 import dmtl
 from dmtl.core._joint import Member
 from dmtl.data.collective import Collective
-from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.planner.plan import Plan, plan_for_runner
 from dmtl.runtime._frames import LENGTH_BYTES
 from dmtl.runtime.memory import keep_freed_memory
 

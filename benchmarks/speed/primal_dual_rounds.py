@@ -23,10 +23,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import parser, say, table
-from dmtl.experiment.config import parse_config
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
 
 SETTINGS = {"pdmm": "rho", "dadmm": "rho", "network-lasso": "sigma"}
 MAX_ROUNDS = 3000

@@ -18,8 +18,8 @@ from tempfile import TemporaryDirectory
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
-from dmtl.experiment.config import parse_config
-from dmtl.results._submission import EXPERIMENT_VARIABLE, hash_experiment
+from dmtl.results.storage.submission import EXPERIMENT_VARIABLE, hash_experiment
+from dmtl.settings.config import parse_config
 
 PROCESS = """
 import os, sys
@@ -27,7 +27,7 @@ from pathlib import Path
 from unittest.mock import patch
 from dmtl.__main__ import main
 from dmtl.formats.host_files import get_host_prefix
-from dmtl.runtime.mpi.launchers import detect_launcher
+from dmtl.mpi.launchers import detect_launcher
 from dmtl.runtime.runner import Runner
 
 host = f"{sys.argv.pop(1)}{detect_launcher().rank:05d}"

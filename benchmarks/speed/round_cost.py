@@ -63,7 +63,7 @@ class Bare:
 
 def measure(comm: Any, graph: str, d: int, options: argparse.Namespace) -> dict[str, Any]:
     """Measure one row of the table, on every rank of a job."""
-    from dmtl.runtime.mpi.sync import connect
+    from dmtl.mpi.sync import connect
 
     x0, duplicate = start_of(comm.rank, d), comm.Dup()
     node = harness.averaging(comm, graph, x0)

@@ -27,9 +27,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import computer, load, parser, say, table
 from benchmarks.speed.scaling_jobs import Run, measure_command
-from dmtl.experiment.placement import place_by_rows
 from dmtl.network.weights import build_links
-from dmtl.results._defence import read_defence
+from dmtl.planner.common.placement import place_by_rows
+from dmtl.results.verdict.defence import read_defence
 
 TOPOLOGIES = ("torus", "random-regular:d=6", "barabasi-albert:m=2")
 ATTACKED = "--algorithm laplacian:solver=gradient --byzantine 20% --attack sign-flip --screen trimmed-mean:b=1 --force"

@@ -19,9 +19,9 @@ from typing import Any
 
 def count_persistent_sends(sent_bytes: memoryview, module: str, *_: object) -> None:
     """Count the bytes of persistent requests, which Open MPI's monitoring omits, once dmtl loads its exchange."""
-    if module != "dmtl.runtime.mpi.sync":
+    if module != "dmtl.mpi.sync":
         return
-    from dmtl.runtime.mpi import requests
+    from dmtl.mpi import requests
 
     make_send = requests._make_send
     start = requests.start_requests

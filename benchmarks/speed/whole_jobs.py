@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import ONE_THREAD, ROOT, mpi_job, parser, say, spread, table
 from dmtl.formats._run_files import choose_files
-from dmtl.results.files import read_arrays
+from dmtl.results.storage.files import read_arrays
 
 FORGED = "-m dmtl run --test 0.8 --algorithm auto --topology random-regular:d=6 --byzantine 20% --attack forge"
 GRAPHS = "-m dmtl study --test 0.8 --algorithm laplacian:strength=auto --over topology=ring,complete"

@@ -29,7 +29,7 @@ def add_clock(function):
 
 
 if __name__ == "__main__":
-    planner = import_module("dmtl.experiment.plan")
+    planner = import_module("dmtl.planner.plan")
     planner._make_plan = add_clock(planner._make_plan)
     planner.Plan.node = add_clock(planner.Plan.node)
     atexit.register(lambda: Path("plan-seconds.txt").write_text(str(spent["seconds"]), encoding="utf-8"))

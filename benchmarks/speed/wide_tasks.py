@@ -34,8 +34,8 @@ from threadpoolctl import threadpool_limits
 import dmtl
 from benchmarks import harness
 from dmtl.cli.main import cli
-from dmtl.experiment.registry import find_component
 from dmtl.runtime.runner import Runner
+from dmtl.settings.registry import find_component
 
 PARTS = ("peer", "growth", "commands")
 LOSSES = {"HAR": "logistic", "WISDM": "softmax"}

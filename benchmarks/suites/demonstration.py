@@ -20,22 +20,22 @@ from textwrap import fill
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl.core.errors import DmtlError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.settings import merge_options
+from dmtl.mpi.backend import MpiBackend
+from dmtl.mpi.world import is_rank, start_mpi
+from dmtl.planner.plan import plan
 from dmtl.runtime._own_process import prepare_own_process
 from dmtl.runtime._silence import break_silence
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.memory import keep_freed_memory
-from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.world import is_rank, start_mpi
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
+from dmtl.settings.settings import merge_options
 from dmtl.tasks._fits import FITS
 
 if TYPE_CHECKING:
-    from dmtl.results.report.reader import Run
-    from dmtl.results.report.summary import RunReport
+    from dmtl.results.scores.reader import Run
+    from dmtl.results.scores.summary import RunReport
 
 SETTINGS = Path(__file__).with_suffix(".toml")
 SUBJECT = "ten people's smart watch data, on a random regular graph of degree 6"
@@ -109,8 +109,8 @@ def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
 
 def read_steps(out: Path) -> tuple[list[Run], list[RunReport], list[str]]:
     """Return the runs of all steps, their results and the warnings."""
-    from dmtl.results.report.metrics import compare_runs
-    from dmtl.results.report.reader import read_run
+    from dmtl.results.scores.reader import read_run
+    from dmtl.results.verdict.metrics import compare_runs
 
     runs = [read_run(str(out / step.name)) for step in STEPS]
     summaries, _ = compare_runs(runs)

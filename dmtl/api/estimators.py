@@ -18,36 +18,36 @@ from sklearn.utils import Tags, check_array, check_consistent_length, check_X_y
 from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import check_is_fitted, validate_data
 
-from dmtl._inputs.advice import use_entry_point
 from dmtl.algorithms.wrappers._search_record import list_searches, parse_chosen_settings
 from dmtl.api._arrays import Arrays, TargetColumns
 from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
-from dmtl.experiment._defence.budget import fill_budgets
-from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment._planner.rank_order import can_name_nodes
-from dmtl.experiment._privacy_budget import has_epsilon
-from dmtl.experiment.config import Config, parse_config
-from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.settings import apply_overrides, merge_options
-from dmtl.experiment.specs import Given, make_from_spec, make_screen
-from dmtl.experiment.stages.data import NATURAL
-from dmtl.experiment.stages.method import describe_unfinished
-from dmtl.experiment.termination import describe_unconverged, is_late_enough
-from dmtl.results._model._extrapolation import describe_extrapolation
-from dmtl.results._model.model_file import extract_model
-from dmtl.results._model.new_rows import encode_frame_rows, group_rows_by_task, match_task_spellings
-from dmtl.results._model.trained import Trained, compute_linear_form, get_model_choice
+from dmtl.inputs.advice import use_entry_point
+from dmtl.mpi.launchers import is_child_of_rank
+from dmtl.mpi.threads import limit_threads_of_rank
+from dmtl.mpi.world import is_rank
+from dmtl.planner.choices.inferences import log_inferences
+from dmtl.planner.choices.method import describe_unfinished
+from dmtl.planner.choices.rank_order import can_name_nodes
+from dmtl.planner.common.privacy_budget import has_epsilon
+from dmtl.planner.common.termination import describe_unconverged, is_late_enough
+from dmtl.planner.plan import Plan, plan_for_runner
+from dmtl.planner.screening.budget import fill_budgets
+from dmtl.planner.stages.data import NATURAL
+from dmtl.results.models.extrapolation import describe_extrapolation
+from dmtl.results.models.model_file import extract_model
+from dmtl.results.models.new_rows import encode_frame_rows, group_rows_by_task, match_task_spellings
+from dmtl.results.models.trained import Trained, compute_linear_form, get_model_choice
 from dmtl.results.recorder import has_unbounded_attack
-from dmtl.runtime._threads import limit_threads_of_rank
 from dmtl.runtime.backend import AgreedError, Backend
-from dmtl.runtime.mpi.launchers import is_child_of_rank
-from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import Config, parse_config
+from dmtl.settings.settings import apply_overrides, merge_options
+from dmtl.settings.specs import Given, make_from_spec, make_screen
 
 __all__ = ["MultiTaskClassifier", "MultiTaskRegressor"]
 
@@ -239,7 +239,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
 
     def _run_on_mpi(self, data: Arrays) -> tuple[Runner, Outcome]:
         """Run the ranks of this process in an MPI job."""
-        from dmtl.runtime.mpi.backend import MpiBackend
+        from dmtl.mpi.backend import MpiBackend
 
         backend = MpiBackend(settings=merge_options(self.settings or {}))
         try:

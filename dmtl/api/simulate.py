@@ -15,7 +15,6 @@ import networkx as nx
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from dmtl._inputs.text import add_nodes, join_first_items
 from dmtl.algorithms.wrappers._personalised.method import Personalised
 from dmtl.algorithms.wrappers._personalised.method import State as PersonalisedState
 from dmtl.algorithms.wrappers.until import State as Ending
@@ -27,24 +26,25 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
-from dmtl.experiment._alone import score_baseline
-from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment._planner.rounds import warn_of_late_faults
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.inputs.text import add_nodes, join_first_items
+from dmtl.mpi.threads import limit_threads_of_rank
 from dmtl.network.generators.common import GraphGenerator, name_nodes
-from dmtl.results._defence import judge_run
-from dmtl.results._defence_table import Defence
-from dmtl.results._following import collect_following_metrics, describe_following
-from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_predictions
-from dmtl.results._model.trained import Trained
-from dmtl.results._streams import HINDSIGHT_RATIO, describe_forgetting
-from dmtl.runtime._threads import limit_threads_of_rank
+from dmtl.planner.choices.inferences import log_inferences
+from dmtl.planner.derived.cut_warnings import warn_of_cuts
+from dmtl.planner.methods.alone import score_baseline
+from dmtl.planner.plan import Plan, plan_for_runner
+from dmtl.planner.refinements.rounds import warn_of_late_faults
+from dmtl.results.models.trained import Trained
+from dmtl.results.scores.defence_table import Defence
+from dmtl.results.scores.following import collect_following_metrics, describe_following
+from dmtl.results.scores.limited_counts import LIMITED_SHARE, describe_limited_predictions
+from dmtl.results.scores.streams import HINDSIGHT_RATIO, describe_forgetting
+from dmtl.results.verdict.defence import judge_run
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import TrustLog, Warner, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

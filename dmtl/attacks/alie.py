@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._received import Rushing, compute_honest_moments, count_colluders, mark_honest_sources
+from dmtl.attacks.common.received import Rushing, compute_honest_moments, count_colluders, mark_honest_sources
 from dmtl.core._batched.ragged import apply_by_length
 from dmtl.core._batched.values import each, is_true_on_any_node
 from dmtl.core.errors import ConfigError

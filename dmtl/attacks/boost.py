@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from dmtl.attacks._checks import check_finite
-from dmtl.attacks._received import Rushing, copy_honest_messages, count_colluders
+from dmtl.attacks.common.checks import check_finite
+from dmtl.attacks.common.received import Rushing, copy_honest_messages, count_colluders
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["Boost"]

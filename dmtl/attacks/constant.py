@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor, check_finite
+from dmtl.attacks.common.checks import check_factor, check_finite
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from dmtl.attacks._checks import check_factor
-from dmtl.attacks._received import count_colluders, list_honest_targets, mark_honest_sources
+from dmtl.attacks.common.checks import check_factor
+from dmtl.attacks.common.received import count_colluders, list_honest_targets, mark_honest_sources
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.types import Block, Inbox, View
 

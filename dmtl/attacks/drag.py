@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor, check_finite
-from dmtl.attacks._received import Rushing, copy_honest_messages, list_honest_targets, mark_colluders
+from dmtl.attacks.common.checks import check_factor, check_finite
+from dmtl.attacks.common.received import Rushing, copy_honest_messages, list_honest_targets, mark_colluders
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 

@@ -7,8 +7,8 @@ from typing import Any, Literal
 
 import numpy as np
 
-from dmtl.attacks._directions import draw_common_direction, normalise_vector
 from dmtl.attacks._neighbourhoods import Observation
+from dmtl.attacks.common.directions import draw_common_direction, normalise_vector
 from dmtl.attacks.minimisers import TargetVectors, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import ConfigError

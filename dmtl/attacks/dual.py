@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._wrapping import Wrapping
+from dmtl.attacks.common.wrapping import Wrapping
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.attacks._deviations import Deviations
-from dmtl.attacks._received import Rushing, copy_honest_spread, count_colluders, list_honest_targets
+from dmtl.attacks.common.deviations import Deviations
+from dmtl.attacks.common.received import Rushing, copy_honest_spread, count_colluders, list_honest_targets
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 

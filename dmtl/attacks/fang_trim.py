@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.attacks._received import Rushing, copy_honest_spread, list_honest_targets
+from dmtl.attacks.common.received import Rushing, copy_honest_spread, list_honest_targets
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.types import Block, Inbox, Task, View

@@ -11,13 +11,13 @@ from typing import Any, Literal, Protocol, get_args, runtime_checkable
 
 import numpy as np
 
-from dmtl.attacks._checks import check_choice
-from dmtl.attacks._echo import iterate_victims
 from dmtl.attacks._primal_dual import Echo, Pull, shift_votes
-from dmtl.attacks._received import Rushing
 from dmtl.attacks._records import RecordForger, RelaysRecords
 from dmtl.attacks._summaries import SummarySearch
 from dmtl.attacks._teaching import DISGUISED_STEER, Steer
+from dmtl.attacks.common.checks import check_choice
+from dmtl.attacks.common.echo import iterate_victims
+from dmtl.attacks.common.received import Rushing
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core._summary import Conduct, Relay
 from dmtl.core.random import NETWORK, Purpose, make_rng

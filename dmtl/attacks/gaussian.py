@@ -7,8 +7,8 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
-from dmtl.attacks._checks import check_choice, check_factor
-from dmtl.attacks._received import copy_honest_messages
+from dmtl.attacks.common.checks import check_choice, check_factor
+from dmtl.attacks.common.received import copy_honest_messages
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 

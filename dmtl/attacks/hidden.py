@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor
-from dmtl.attacks._deviations import Deviations, compute_largest_step
-from dmtl.attacks._received import Rushing, copy_honest_spread
+from dmtl.attacks.common.checks import check_factor
+from dmtl.attacks.common.deviations import Deviations, compute_largest_step
+from dmtl.attacks.common.received import Rushing, copy_honest_spread
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor
-from dmtl.attacks._received import Rushing, mark_honest_sources, summarise_honest
+from dmtl.attacks.common.checks import check_factor
+from dmtl.attacks.common.received import Rushing, mark_honest_sources, summarise_honest
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["IPM"]

@@ -8,9 +8,9 @@ from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
-from dmtl.attacks._directions import normalise_vector
 from dmtl.attacks._neighbourhoods import Neighbourhood, Observation
 from dmtl.attacks.alie import compute_z_max
+from dmtl.attacks.common.directions import normalise_vector
 from dmtl.attacks.minimisers import TargetVectors, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core._screen_result import FiniteGuard

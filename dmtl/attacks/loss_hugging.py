@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._directions import draw_common_direction
+from dmtl.attacks.common.directions import draw_common_direction
 from dmtl.attacks.minimisers import TargetVectors, find_flattest_direction, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.errors import ConfigError

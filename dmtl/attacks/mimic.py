@@ -8,8 +8,8 @@ from typing import Literal, NamedTuple, get_args
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.attacks._checks import check_choice
-from dmtl.attacks._received import Rushing, mark_honest_sources
+from dmtl.attacks.common.checks import check_choice
+from dmtl.attacks.common.received import Rushing, mark_honest_sources
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 

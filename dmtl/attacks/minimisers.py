@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike
 
-from dmtl.attacks._directions import normalise_vector
+from dmtl.attacks.common.directions import normalise_vector
 from dmtl.attacks.omniscient import Knowledge
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Mat, Task, Vec, View

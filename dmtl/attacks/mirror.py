@@ -7,10 +7,10 @@ from typing import Any, Literal, NamedTuple, get_args
 
 import numpy as np
 
-from dmtl.attacks._checks import check_choice, check_factor
-from dmtl.attacks._directions import draw_common_direction
-from dmtl.attacks._echo import iterate_victims
-from dmtl.attacks._received import Rushing
+from dmtl.attacks.common.checks import check_choice, check_factor
+from dmtl.attacks.common.directions import draw_common_direction
+from dmtl.attacks.common.echo import iterate_victims
+from dmtl.attacks.common.received import Rushing
 from dmtl.core.types import Block, Inbox, Mask, Task, View
 
 __all__ = ["Mirror"]

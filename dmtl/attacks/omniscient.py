@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, is_dataclass, replace
 from typing import Any, ClassVar, NamedTuple, cast
 
-from dmtl.attacks._received import Rushing
+from dmtl.attacks.common.received import Rushing
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Algorithm, Attack, Block, Inbox, Screen, Task, View
 from dmtl.network.topology import Topology

@@ -7,10 +7,10 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor
-from dmtl.attacks._directions import draw_common_direction, normalise_vector
-from dmtl.attacks._echo import iterate_victims, overlay_vector
-from dmtl.attacks._harm import find_harmful_direction, refit_model
+from dmtl.attacks.common.checks import check_factor
+from dmtl.attacks.common.directions import draw_common_direction, normalise_vector
+from dmtl.attacks.common.echo import iterate_victims, overlay_vector
+from dmtl.attacks.common.harm import find_harmful_direction, refit_model
 from dmtl.attacks.minimisers import TargetVectors, find_flattest_direction, find_minimiser
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.types import Block, Inbox, Task, Vec, View

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from dmtl.attacks._checks import check_factor
+from dmtl.attacks.common.checks import check_factor
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any
 
-from dmtl.attacks._wrapping import Wrapping
+from dmtl.attacks.common.wrapping import Wrapping
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Attack, Block, Inbox, Task, View

@@ -7,8 +7,8 @@ from functools import lru_cache
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor
-from dmtl.attacks._weighted_differences import WeightedDifferences
+from dmtl.attacks.common.checks import check_factor
+from dmtl.attacks.common.weighted_differences import WeightedDifferences
 from dmtl.attacks.omniscient import Knowledge, Omniscient
 from dmtl.core.types import Attack, Vec
 from dmtl.network.spectrum import Mode

@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor
-from dmtl.attacks._directions import draw_common_direction
-from dmtl.attacks._received import Rushing, list_honest_targets, mark_honest_sources
+from dmtl.attacks.common.checks import check_factor
+from dmtl.attacks.common.directions import draw_common_direction
+from dmtl.attacks.common.received import Rushing, list_honest_targets, mark_honest_sources
 from dmtl.core.random import Purpose
 from dmtl.core.types import Block, Inbox, Task, View
 

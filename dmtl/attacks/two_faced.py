@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._checks import check_factor
+from dmtl.attacks.common.checks import check_factor
 from dmtl.core.types import Attack, Block, Inbox, Task, View
 
 __all__ = ["TwoFaced"]

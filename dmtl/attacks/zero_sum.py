@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from dmtl.attacks._received import Rushing, copy_honest_messages, count_colluders
+from dmtl.attacks.common.received import Rushing, copy_honest_messages, count_colluders
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["ZeroSum"]

@@ -11,9 +11,9 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from dmtl._inputs.text import join_first_items
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import ConfigError
+from dmtl.inputs.text import join_first_items
 from dmtl.results.outputs import check_outputs
 from dmtl.results.report._canvas import (
     PAPER_STYLE,
@@ -23,9 +23,9 @@ from dmtl.results.report._canvas import (
     render_figure,
     write_figure,
 )
-from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.page import Picture
-from dmtl.results.report.reader import Run
+from dmtl.results.scores.limits import limit_resources
+from dmtl.results.scores.reader import Run
 
 if TYPE_CHECKING:
     from dmtl.study._plots._charts import Sweep
@@ -209,7 +209,7 @@ class Request(NamedTuple):
         If ``is_limited``, drawing may take only a limited amount of time and memory. Raises ConfigError if it would
         replace a file of the user's.
         """
-        from dmtl.results.report.hindsight import MAX_BYTES
+        from dmtl.results.scores.hindsight import MAX_BYTES
 
         check_suffix(paths[0])
         csv_path = paths[0].with_suffix(".csv")

@@ -12,10 +12,10 @@ import click
 from dmtl.cli._console import get_line_width, print_json, print_table, wrap_text
 from dmtl.cli._docstrings import Page, parse_kind, read_page
 from dmtl.cli.show import KNOWLEDGE, read_knowledge
-from dmtl.experiment.accepted import OPTIONS, OWN_LOOP, list_supported_options
-from dmtl.experiment.families import RECOMMENDATIONS, get_family_name, is_recommended, list_families
-from dmtl.experiment.registry import list_component_kinds, list_component_names
 from dmtl.network.generators.files import read_bundled_sources
+from dmtl.planner.derived.accepted import OPTIONS, OWN_LOOP, list_supported_options
+from dmtl.settings.families import RECOMMENDATIONS, get_family_name, is_recommended, list_families
+from dmtl.settings.registry import list_component_kinds, list_component_names
 
 __all__ = ["print_list"]
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from dmtl.experiment._shorthands import replace_option_synonyms
-from dmtl.experiment.options import OPTIONS, add_experiment_options
 from dmtl.runtime._own_process import prepare_own_process
+from dmtl.settings.options import OPTIONS, add_experiment_options
+from dmtl.settings.shorthands import replace_option_synonyms
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -208,9 +208,9 @@ def make_settings_reader(flags: dict[str, Any], quiet: bool = True) -> Callable[
     from pathlib import Path
 
     from dmtl.cli._console import print_notice
-    from dmtl.experiment.settings import CONFIG, describe_override, is_fault_lost, read_settings_file, resolve_options
     from dmtl.formats.migration import describe_adoption
-    from dmtl.runtime.mpi.world import detect_launcher
+    from dmtl.mpi.world import detect_launcher
+    from dmtl.settings.settings import CONFIG, describe_override, is_fault_lost, read_settings_file, resolve_options
 
     stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     path = stated_options.get("config")
@@ -220,9 +220,9 @@ def make_settings_reader(flags: dict[str, Any], quiet: bool = True) -> Callable[
     def read_settings() -> dict[str, Any]:
         saved_run_settings = None
         if resume:
-            from dmtl.experiment.stages._recorded_graph import refer_to_stored_graph
-            from dmtl.results._submission import check_experiment, get_submitted_experiment
-            from dmtl.results.checkpoints import read_saved_settings
+            from dmtl.planner.stages.recorded_graph import refer_to_stored_graph
+            from dmtl.results.storage.checkpoints import read_saved_settings
+            from dmtl.results.storage.submission import check_experiment, get_submitted_experiment
 
             saved_run_settings = refer_to_stored_graph(read_saved_settings(Path(resume)), Path(resume)) | {
                 "out": resume
@@ -259,8 +259,8 @@ def require_code_consent(
     and ``resumed_config`` is the configuration file of the run that is resumed.
     """
     from dmtl.cli._trust import Trust
-    from dmtl.experiment._stored_code import use_consent_prompt
-    from dmtl.places import guard_imports
+    from dmtl.inputs.places import guard_imports
+    from dmtl.settings.stored_code import use_consent_prompt
 
     if context := click.get_current_context(silent=True):
         trust = Trust(files, typed_values, has_consent, bool(context.params.get("quiet")), resumed_config)
@@ -275,8 +275,8 @@ def confirm_named_code(settings: Mapping[str, Any]) -> bool:
 
     A command asks in this way before it gives ``--trust-code`` to other processes, which have no terminal to ask on.
     """
-    from dmtl.experiment._stored_code import list_import_paths
-    from dmtl.places import run_checks
+    from dmtl.inputs.places import run_checks
+    from dmtl.settings.stored_code import list_import_paths
 
     import_paths = list_import_paths(settings)
     for import_path in import_paths:

@@ -12,7 +12,6 @@ from typing import Any, TextIO
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import escape_csv_cell, normalise_name, parse_names
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
@@ -22,9 +21,9 @@ from dmtl.data.tables.formats import read_file_tables
 from dmtl.data.tables.pooling import read_name_column
 from dmtl.data.tables.streams import strip_suffixes
 from dmtl.data.tables.table import IDENTIFIER, ReadOptions, Table, Text, quote_cell
-from dmtl.experiment.specs import make_from_spec
-from dmtl.results._model._extrapolation import describe_extrapolation
-from dmtl.results._model.new_rows import (
+from dmtl.inputs.text import escape_csv_cell, normalise_name, parse_names
+from dmtl.results.models.extrapolation import describe_extrapolation
+from dmtl.results.models.new_rows import (
     NewRows,
     add_formula_offset,
     build_read_options,
@@ -35,7 +34,7 @@ from dmtl.results._model.new_rows import (
     read_exposure_or_ones,
     resolve_task_name,
 )
-from dmtl.results._model.trained import (
+from dmtl.results.models.trained import (
     Trained,
     check_interval,
     compute_prediction_intervals,
@@ -43,8 +42,9 @@ from dmtl.results._model.trained import (
     get_model_choice,
     predict_rows,
 )
-from dmtl.results.folder import translate_write_errors
 from dmtl.results.outputs import check_outputs, list_run_files
+from dmtl.results.storage.folder import translate_write_errors
+from dmtl.settings.specs import make_from_spec
 
 __all__ = ["print_predictions"]
 

@@ -13,13 +13,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.cli._console import format_count, print_notice, print_table
 from dmtl.cli.study import count_workers, measure_memory_share
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.results.folder import to_json_value, translate_write_errors
+from dmtl.inputs.kinds import Kind, tag_sentence
 from dmtl.results.outputs import check_outputs
-from dmtl.results.report.formatting import format_number, wrap_to_terminal
+from dmtl.results.scores.formatting import format_number, wrap_to_terminal
+from dmtl.results.storage.folder import to_json_value, translate_write_errors
 from dmtl.study._results import check_open, choose_open_folder
 from dmtl.study.published import STUDIES, Figure, Published, find_study
 from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, is_machine_fault, read_stored_runs, show_progress

@@ -12,35 +12,35 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.kinds import Change, Kind, drop_remedy, find_kind, get_brief, get_remedy, tag_sentence
-from dmtl._inputs.text import add_nodes
 from dmtl.cli._console import print_notice
 from dmtl.core.errors import DmtlError, ResultsError
-from dmtl.experiment._checked_run import warn_of_short_step
-from dmtl.experiment._defence.cut_warnings import repeats_cut, warn_of_cuts
-from dmtl.experiment._defence.safeguard import describe_defence, name_defence
-from dmtl.experiment._defence.screen_checks import BEYOND_GUARANTEE
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.families import format_method_name, name_graph
-from dmtl.experiment.plan import Plan, plan_for_runner
-from dmtl.experiment.specs import find_builtin_method
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.releases import name_release
+from dmtl.inputs.kinds import Change, Kind, drop_remedy, find_kind, get_brief, get_remedy, tag_sentence
+from dmtl.inputs.text import add_nodes
+from dmtl.mpi.backend import MpiBackend
+from dmtl.mpi.world import find_simulator_transport, is_rank
 from dmtl.network.generators.common import name_nodes
-from dmtl.results._new_folder import assign_new_folder
+from dmtl.planner.checked_run import warn_of_short_step
+from dmtl.planner.checks.screen_checks import BEYOND_GUARANTEE
+from dmtl.planner.defence.safeguard import describe_defence, name_defence
+from dmtl.planner.derived.cut_warnings import repeats_cut, warn_of_cuts
+from dmtl.planner.plan import Plan, plan_for_runner
 from dmtl.results.recorder import describe_weakness
+from dmtl.results.storage.new_folder import assign_new_folder
 from dmtl.runtime._silence import break_silence, record_phase
 from dmtl.runtime.backend import AgreedError, Backend, is_minimising_loss
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.addresses import RANK_ASSIGNMENT
 from dmtl.runtime.memory import keep_freed_memory
-from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.world import find_simulator_transport, is_rank
 from dmtl.runtime.observers import LastSteps, Message, Observer
 from dmtl.runtime.progress import Plateau, TimeLeft, describe_last_steps
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
+from dmtl.settings.families import format_method_name, name_graph
+from dmtl.settings.specs import find_builtin_method
 
 __all__ = ["Console", "describe_method", "print_notice", "rejoin_run", "start_run"]
 
@@ -85,7 +85,7 @@ class Console(Observer):
         """
         if self._quiet or not self._backend.first:
             return
-        from dmtl.results._advice import advise_on_neural_network  # Only one rank needs it.
+        from dmtl.results.verdict.advice import advise_on_neural_network  # Only one rank needs it.
 
         plan = self._plan
         config = plan.config
@@ -262,7 +262,7 @@ def _execute_plan(plan: Plan, backend: Backend, quiet: bool, resume: str, is_for
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)
     if backend.first and backend.closes and not outcome.stopped:
         from dmtl.cli._closing import print_closing_lines  # Other processes need not load these.
-        from dmtl.results.ending import Ending, read_ending
+        from dmtl.results.verdict.ending import Ending, read_ending
 
         ending = Ending()
         if not quiet:

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from dmtl.cli._console import Line, format_range, format_ranks, print_json, print_notice, print_sections, to_json_object
-from dmtl.experiment._translation import translate_alias
-from dmtl.experiment.specs import build_topology, make_from_spec, parse_spec
-from dmtl.experiment.stages.network import find_fixed_size, get_file_warnings
 from dmtl.network._cuts import find_connected_parts
 from dmtl.network.generators.drawn import choose_defaults
 from dmtl.network.spectrum import MAX_DENSE_RANKS
 from dmtl.network.topology import Facts, Topology, compute_topology_facts
 from dmtl.network.weights import resolve_weights
+from dmtl.planner.stages.network import find_fixed_size, get_file_warnings
+from dmtl.settings.specs import build_topology, make_from_spec, parse_spec
+from dmtl.settings.translation import translate_alias
 
 __all__ = ["describe_components", "describe_graph", "print_topology"]
 

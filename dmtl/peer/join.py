@@ -14,7 +14,6 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling, has_loop_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.types import Method
-from dmtl.experiment.settings import combine_settings, merge_options, normalise_specs, to_spec
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
 from dmtl.peer._tensors.names import BY_DEFAULT
 from dmtl.peer.options import OPTIONS_FLAG, read_options
@@ -22,6 +21,7 @@ from dmtl.peer.peer import Peer, close_at_exit
 from dmtl.peer.pieces import Loop, make_coupling
 from dmtl.peer.process_groups import hide_ranks_from_accelerate
 from dmtl.runtime.observers import issue_warnings
+from dmtl.settings.settings import combine_settings, merge_options, normalise_specs, to_spec
 
 __all__ = ["OPTIONS_FLAG", "build_settings", "join", "override_settings", "resolve_method", "thread_context"]
 
@@ -171,7 +171,7 @@ def _close_or_abort(peer: Peer) -> None:
 
 def _warn_of_substitute(coupling: Coupling) -> None:
     """Warn if a training loop runs a method other than the one named; 'auto' promises no particular one."""
-    from dmtl.experiment.registry import find_component, get_component_name
+    from dmtl.settings.registry import find_component, get_component_name
 
     method_class = coupling.form.kind
     if coupling.name != "auto" and find_component("algorithm", coupling.name) is not method_class:
@@ -188,8 +188,8 @@ def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
 
     Raises ConfigError for a method that cannot run in a training loop, or has settings that the optimiser decides.
     """
-    from dmtl.experiment.registry import find_component, list_component_names
-    from dmtl.experiment.specs import make_from_spec
+    from dmtl.settings.registry import find_component, list_component_names
+    from dmtl.settings.specs import make_from_spec
 
     if method == AVERAGE or isinstance(method, InnerOuter):
         return None if isinstance(method, str) else method
@@ -213,9 +213,9 @@ def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
 
 def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
     """Return the settings of a run, from the arguments of ``join`` and the options of environment and command line."""
-    from dmtl.experiment._defence.budget import fill_budgets
-    from dmtl.experiment.config import OPEN_END, parse_config
-    from dmtl.experiment.specs import make_from_spec, make_screen
+    from dmtl.planner.screening.budget import fill_budgets
+    from dmtl.settings.config import OPEN_END, parse_config
+    from dmtl.settings.specs import make_from_spec, make_screen
 
     option_layers = read_options()
     config_files = [options["config"] for options in option_layers if "config" in options]
@@ -279,9 +279,9 @@ def _normalise_settings(raw_settings: Mapping[str, Any]) -> dict[str, Any]:
 
 def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
     """Return the MPI backend if this process is an MPI rank, or else the backend of a single rank."""
+    from dmtl.mpi.launchers import is_child_of_rank
+    from dmtl.mpi.world import is_rank
     from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
-    from dmtl.runtime.mpi.launchers import is_child_of_rank
-    from dmtl.runtime.mpi.world import is_rank
 
     if RANK_ASSIGNMENT in os.environ:
         raise CompatibilityError("a loop of your own needs MPI. Start it with mpirun in place of 'dmtl launch'.")

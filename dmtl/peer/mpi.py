@@ -13,8 +13,7 @@ from typing import Any
 
 from dmtl.core.errors import DivergedError
 from dmtl.core.node import NodeState
-from dmtl.experiment._planner.inferences import log_inferences
-from dmtl.experiment.config import Config, parse_config
+from dmtl.mpi.loop_backend import LoopBackend
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
 from dmtl.peer.network import (
@@ -25,16 +24,17 @@ from dmtl.peer.network import (
     make_folder_name,
 )
 from dmtl.peer.pieces import Loop, loops
-from dmtl.results._resumed_loops import mark_finished
+from dmtl.planner.choices.inferences import log_inferences
+from dmtl.results.storage.resumed_loops import mark_finished
 from dmtl.runtime._resources import count_cores
 from dmtl.runtime.abilities import OWN_LOOP
 from dmtl.runtime.backend import AgreedError
 from dmtl.runtime.links.failures import is_fault_tolerant
 from dmtl.runtime.memory import keep_freed_memory
-from dmtl.runtime.mpi.loop_backend import LoopBackend
 from dmtl.runtime.observers import Warner, issue_warnings
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import Config, parse_config
 
 __all__ = ["MpiPeerBackend"]
 

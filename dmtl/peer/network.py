@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment._defence.budget import fill_budgets
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import make_screen
-from dmtl.experiment.stages.network import build_network
 from dmtl.peer.pieces import Loop
+from dmtl.planner.plan import Plan
+from dmtl.planner.screening.budget import fill_budgets
+from dmtl.planner.stages.network import build_network
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import make_screen
 
 __all__ = ["bound_diameter", "check_screen_requirements", "find_neighbours", "make_absence_error", "make_folder_name"]
 

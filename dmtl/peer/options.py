@@ -53,7 +53,7 @@ def read_options() -> list[dict[str, Any]]:
 
 def _parse_options(words: list[str], origin: str) -> dict[str, Any]:
     """Return the options in command-line words by name; ``origin`` names their source in error messages."""
-    from dmtl.experiment.options import parse_options
+    from dmtl.settings.options import parse_options
 
     run_options = []
     method_option = {}

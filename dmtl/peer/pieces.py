@@ -20,9 +20,9 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
 from dmtl.data.pool import Data, Dataset, Partition, Pool
-from dmtl.experiment.registry import find_component
-from dmtl.experiment.settings import to_spec
-from dmtl.experiment.specs import get_setting_types, make_from_spec
+from dmtl.settings.registry import find_component
+from dmtl.settings.settings import to_spec
+from dmtl.settings.specs import get_setting_types, make_from_spec
 
 __all__ = [
     "Loop",

@@ -26,7 +26,6 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import LostEdge, ProtocolAttack
-from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
 from dmtl.peer.join import override_settings, thread_context
@@ -39,7 +38,8 @@ from dmtl.peer.network import (
 )
 from dmtl.peer.peer import close_at_exit
 from dmtl.peer.pieces import Loop, loops
-from dmtl.results._resumed_loops import mark_finished
+from dmtl.planner.choices.inferences import log_inferences
+from dmtl.results.storage.resumed_loops import mark_finished
 from dmtl.runtime.observers import Warner, issue_warnings
 
 if TYPE_CHECKING:
@@ -148,12 +148,12 @@ class _Network:
 
         All ranks have reached their first exchange when this is called.
         """
-        from dmtl.experiment.config import parse_config
-        from dmtl.experiment.plan import plan
+        from dmtl.planner.plan import plan
         from dmtl.runtime.abilities import OWN_LOOP
         from dmtl.runtime.local.backend import Local
         from dmtl.runtime.run_files import RunFiles
         from dmtl.runtime.runner import Runner
+        from dmtl.settings.config import parse_config
 
         if self._loops and self._loops[0] is loops[0]:
             return

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from dmtl.data.optional import import_optional_module
+from dmtl.mpi.world import detect_launcher
 from dmtl.peer.local_mpi import FUNCTION_FILE
-from dmtl.runtime.mpi.world import detect_launcher
 
 if __name__ == "__main__":
     cloudpickle = import_optional_module("launch", "cloudpickle", "cloudpickle")

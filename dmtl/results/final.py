@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment.plan import Plan
-from dmtl.experiment.saved_models import Model
 from dmtl.formats._run_files import choose_files
-from dmtl.results._model.model_file import pack_model
-from dmtl.results.checkpoints import Origin, make_checkpoint, pack_state
+from dmtl.planner.common.saved_models import Model
+from dmtl.planner.plan import Plan
+from dmtl.results.models.model_file import pack_model
+from dmtl.results.storage.checkpoints import Origin, make_checkpoint, pack_state
 
 __all__ = ["pack_final_files"]
 

@@ -14,8 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError
+from dmtl.inputs.files import open_regular
 
 _HEAD_BYTES = 2**14
 _RUN_FILE = re.compile(r"config\.toml|graph\.json|.*\.\d+\.(jsonl|tar)|(rank|fit|population)-[0-9a-f]{4,}\..*")

@@ -11,12 +11,12 @@ from typing import Any
 
 from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment._privacy_budget import has_epsilon
-from dmtl.experiment.plan import Plan
 from dmtl.formats._run_files import ChosenFiles
 from dmtl.formats.releases import is_other_release, name_release
-from dmtl.results._sites import has_ended
-from dmtl.results.files import read_config, read_events, read_logs
+from dmtl.planner.common.privacy_budget import has_epsilon
+from dmtl.planner.plan import Plan
+from dmtl.results.storage.files import read_config, read_events, read_logs
+from dmtl.results.storage.sites import has_ended
 from dmtl.runtime._site_secret import choose_noise_key
 from dmtl.runtime.abilities import ONE_PROCESS
 from dmtl.runtime.backend import Backend, Run

@@ -33,10 +33,10 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError, Dmt
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
-from dmtl.experiment._caches import bind_weakly
-from dmtl.experiment.plan import Plan
-from dmtl.results._sites import Site
-from dmtl.results.folder import locate_run_folder
+from dmtl.planner.common.caches import bind_weakly
+from dmtl.planner.plan import Plan
+from dmtl.results.storage.folder import locate_run_folder
+from dmtl.results.storage.sites import Site
 from dmtl.runtime.abilities import UnsupportedFeatures
 from dmtl.runtime.groups import Group, Places, TwinExchange
 from dmtl.runtime.signals import StopSignals

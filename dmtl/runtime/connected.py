@@ -22,26 +22,26 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import numpy as np
 
 from dmtl import __version__
-from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.attacks.omniscient import walk_attacks
 from dmtl.core.errors import CompatibilityError, DmtlError, TransportError
 from dmtl.core.loop import Stop, is_record_due, run, run_round, run_rushing_round
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.data.collective import Collective
-from dmtl.experiment._defence.twin_plan import is_twin_silent
-from dmtl.experiment.config import Config
-from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.inputs.kinds import Kind, find_kind
 from dmtl.network.conditions import ANY_TIME
-from dmtl.results.checkpoints import make_guaranteed_round
-from dmtl.results.folder import EventLog, locate_run_folder
+from dmtl.planner.derived.twin_plan import is_twin_silent
+from dmtl.planner.plan import Plan, plan_for_runner
+from dmtl.results.storage.checkpoints import make_guaranteed_round
+from dmtl.results.storage.folder import EventLog, locate_run_folder
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.abilities import Feature, UnsupportedFeatures, check_features, is_feature_supported
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, GroupState, SingleRank, place_ranks
 from dmtl.runtime.links.addresses import choose_listen_address, compute_machine_id
 from dmtl.runtime.memory import keep_freed_memory
-from dmtl.screens.compiled import choose_sum_backend
+from dmtl.screens.common.compiled import choose_sum_backend
+from dmtl.settings.config import Config
 
 if TYPE_CHECKING:
     from dmtl.runtime.links.arrivals import Arrivals

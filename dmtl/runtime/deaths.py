@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, cast
 from dmtl.algorithms import wrappers
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
-from dmtl.experiment.plan import Plan
-from dmtl.experiment.recovery import (
+from dmtl.planner.derived.recovery import (
     choose_failure_handling,
     compute_remaining_step_share,
     count_rounds_for_rejoin,
     enable_regrouping,
 )
+from dmtl.planner.plan import Plan
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.connected import Connected

@@ -30,8 +30,8 @@ from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Exchange, Outbox, View
 from dmtl.data.collective import Collective
-from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
+from dmtl.planner.plan import Plan
 from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content
 from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import get_round

@@ -15,11 +15,11 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import add_nodes
 from dmtl.core.errors import TransportError
 from dmtl.core.node import NodeState
-from dmtl.results._defence_table import Influence
+from dmtl.inputs.text import add_nodes
 from dmtl.results.recorder import collect_diagnostics
+from dmtl.results.scores.defence_table import Influence
 from dmtl.runtime.evaluation import Evaluation
 
 __all__ = [

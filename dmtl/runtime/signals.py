@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Any
 
 from dmtl.core.loop import Stop
-from dmtl.results.folder import EXPERIMENT_VARIABLE
+from dmtl.results.storage.folder import EXPERIMENT_VARIABLE
 
 __all__ = ["SIGNALS", "StopSignals", "find_next_checkpoint", "list_stop_signals"]
 

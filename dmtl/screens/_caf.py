@@ -11,9 +11,9 @@ from numpy.typing import NDArray
 
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import TIE_TOLERANCE, compute_squared_distances, compute_weighted_mean
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.gram import TIE_TOLERANCE, compute_squared_distances, compute_weighted_mean
+from dmtl.screens.common.status import make_status_codes
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.core._donation import get_output_buffer
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import sum_neighbour_weights
+from dmtl.screens.common.distances import sum_neighbour_weights
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph

@@ -12,10 +12,10 @@ from numpy.typing import NDArray
 from dmtl.core._donation import get_output_buffer
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import split_columns
-from dmtl.screens._gram import TIE_TOLERANCE, compute_squared_distances
-from dmtl.screens._ordering import compute_order_statistics
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.distances import split_columns
+from dmtl.screens.common.gram import TIE_TOLERANCE, compute_squared_distances
+from dmtl.screens.common.ordering import compute_order_statistics
 from dmtl.screens.krum import compute_krum_scores
 
 __all__ = ["Bulyan"]

@@ -13,8 +13,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import compute_clip_shares, compute_distances_from, split_columns
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.distances import compute_clip_shares, compute_distances_from, split_columns
+from dmtl.screens.common.status import make_status_codes
 
 __all__ = ["CentredClipping"]
 

@@ -10,9 +10,9 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import average_clipped_rows
-from dmtl.screens._judging import compute_mean_losses
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.distances import average_clipped_rows
+from dmtl.screens.common.judging import compute_mean_losses
+from dmtl.screens.common.status import make_status_codes
 
 __all__ = ["Evidential"]
 

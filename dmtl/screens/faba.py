@@ -9,9 +9,9 @@ import numpy as np
 
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._farthest import compute_removal_bound, remove_outliers
-from dmtl.screens._gram import average_by_shares, compute_squared_distances
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.farthest import compute_removal_bound, remove_outliers
+from dmtl.screens.common.gram import average_by_shares, compute_squared_distances
 
 __all__ = ["FABA"]
 

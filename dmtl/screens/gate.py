@@ -9,7 +9,7 @@ import numpy as np
 from dmtl.core._donation import make_writable
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
-from dmtl.screens._distances import compute_distances
+from dmtl.screens.common.distances import compute_distances
 
 __all__ = ["Gate"]
 

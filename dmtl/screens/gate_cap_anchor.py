@@ -20,8 +20,8 @@ from dmtl.core.message_status import Status
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.task import Halving, Smooth
 from dmtl.core.types import Bound, Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import average_clipped_rows, compute_clip_shares, compute_distances
-from dmtl.screens._judging import Judge, compute_gains, compute_lower_confidence_bound, find_sender_indices
+from dmtl.screens.common.distances import average_clipped_rows, compute_clip_shares, compute_distances
+from dmtl.screens.common.judging import Judge, compute_gains, compute_lower_confidence_bound, find_sender_indices
 
 __all__ = ["GateCapAnchor", "Memory"]
 

@@ -13,8 +13,8 @@ from dmtl.core._donation import take_row
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._gram import compute_gram, compute_weighted_mean
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.gram import compute_gram, compute_weighted_mean
+from dmtl.screens.common.status import make_status_codes
 
 __all__ = ["GeometricMedian"]
 

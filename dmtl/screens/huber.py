@@ -10,7 +10,12 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import average_clipped_rows, compute_clip_shares, compute_distances, sum_neighbour_weights
+from dmtl.screens.common.distances import (
+    average_clipped_rows,
+    compute_clip_shares,
+    compute_distances,
+    sum_neighbour_weights,
+)
 
 __all__ = ["Huber"]
 

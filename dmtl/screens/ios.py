@@ -12,10 +12,10 @@ from dmtl.core._donation import get_output_buffer
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._farthest import compute_removal_bound, remove_outliers
-from dmtl.screens._gram import compute_squared_distances, compute_weighted_mean
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.farthest import compute_removal_bound, remove_outliers
+from dmtl.screens.common.gram import compute_squared_distances, compute_weighted_mean
+from dmtl.screens.common.status import make_status_codes
 
 __all__ = ["IOS"]
 

@@ -10,8 +10,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import average_by_shares, compute_squared_distances, select_smallest
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.gram import average_by_shares, compute_squared_distances, select_smallest
 
 __all__ = ["Krum", "compute_krum_ratio", "compute_krum_scores"]
 

@@ -13,8 +13,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._judging import compute_mean_losses, find_sender_indices
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.judging import compute_mean_losses, find_sender_indices
+from dmtl.screens.common.status import make_status_codes
 
 __all__ = ["LossWeighted", "Memory"]
 

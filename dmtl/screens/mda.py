@@ -12,8 +12,8 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import TIE_TOLERANCE, average_by_shares, compute_squared_distances
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.gram import TIE_TOLERANCE, average_by_shares, compute_squared_distances
 
 __all__ = ["MDA", "select_by_diameter"]
 

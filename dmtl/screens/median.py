@@ -7,7 +7,7 @@ from math import sqrt
 from typing import TYPE_CHECKING, Any
 
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._ordering import average_middle_values
+from dmtl.screens.common.ordering import average_middle_values
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph

@@ -7,8 +7,8 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import average_by_shares, compute_squared_distances, select_smallest
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.gram import average_by_shares, compute_squared_distances, select_smallest
 from dmtl.screens.krum import compute_krum_ratio, compute_krum_scores
 
 __all__ = ["MultiKrum"]

@@ -11,7 +11,7 @@ from dmtl.core._batched.values import Indices, apply_over_nodes, each, is_true_o
 from dmtl.core._donation import multiply_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
-from dmtl.screens._gram import compute_squared_distances, is_small, select_smallest
+from dmtl.screens.common.gram import compute_squared_distances, is_small, select_smallest
 
 __all__ = ["NNM"]
 

@@ -7,8 +7,8 @@ from math import sqrt
 from typing import Any
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._nearest import average_nearest_values
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.nearest import average_nearest_values
 
 __all__ = ["Phocas"]
 

@@ -19,7 +19,7 @@ from dmtl.core._donation import get_donated_view
 from dmtl.core._screen_result import call_screen, check_finite, is_built_in
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
-from dmtl.screens._distances import split_columns
+from dmtl.screens.common.distances import split_columns
 
 __all__ = ["Piped"]
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import (
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.distances import (
     average_clipped_rows,
     compute_budget_weight,
     compute_clip_shares,

@@ -12,8 +12,8 @@ from numpy.typing import NDArray
 from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import (
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.distances import (
     average_clipped_rows,
     compute_clip_shares,
     compute_clipping_bound,

@@ -13,8 +13,8 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._gram import TIE_TOLERANCE, average_by_shares, compute_squared_distances
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.gram import TIE_TOLERANCE, average_by_shares, compute_squared_distances
 from dmtl.screens.mda import select_by_diameter
 
 __all__ = ["SMEA"]

@@ -11,8 +11,8 @@ import numpy as np
 
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._ordering import average_middle_values
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.ordering import average_middle_values
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph

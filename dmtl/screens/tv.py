@@ -12,8 +12,8 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import split_columns, sum_neighbour_weights
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.distances import split_columns, sum_neighbour_weights
+from dmtl.screens.common.status import make_status_codes
 
 __all__ = ["TV"]
 

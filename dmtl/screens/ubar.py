@@ -13,8 +13,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import compute_weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import compute_distances
-from dmtl.screens._judging import compute_mean_losses
+from dmtl.screens.common.distances import compute_distances
+from dmtl.screens.common.judging import compute_mean_losses
 
 __all__ = ["UBAR"]
 

@@ -10,10 +10,10 @@ import numpy as np
 
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import sum_neighbour_weights
-from dmtl.screens._ordering import Tally, compute_tile_width, iterate_order_statistics
-from dmtl.screens._status import make_status_codes
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.distances import sum_neighbour_weights
+from dmtl.screens.common.ordering import Tally, compute_tile_width, iterate_order_statistics
+from dmtl.screens.common.status import make_status_codes
 
 if TYPE_CHECKING:
     from dmtl.network.guarantees import Finding, HonestGraph

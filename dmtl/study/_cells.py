@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment._default_method import choose_study_method
-from dmtl.experiment._shorthands import SHORTHANDS, make_unknown_setting_error
-from dmtl.experiment.config import Config
-from dmtl.experiment.registry import list_component_names, look_up_alias
-from dmtl.experiment.settings import CONFIG, VARIED, Entry, Resolution, describe_override, list_entries, read_spec
+from dmtl.planner.methods.default_method import choose_study_method
+from dmtl.settings.config import Config
+from dmtl.settings.registry import list_component_names, look_up_alias
+from dmtl.settings.settings import CONFIG, VARIED, Entry, Resolution, describe_override, list_entries, read_spec
+from dmtl.settings.shorthands import SHORTHANDS, make_unknown_setting_error
 from dmtl.study._stated import format_setting
 from dmtl.study.grid import Study
 

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dmtl._inputs.files import read_regular
-from dmtl.experiment.config import parse_config, select_result_settings
-from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.inputs.files import read_regular
+from dmtl.results.storage.folder import open_atomically, translate_write_errors
+from dmtl.settings.config import parse_config, select_result_settings
 from dmtl.study._files import uses_own_code
 from dmtl.study._single_run import Done
 

@@ -1,4 +1,4 @@
-"""The harm of an attack in a study, as ``results._harm`` defines it for a run.
+"""The harm of an attack in a study, as ``results.verdict.harm`` defines it for a run.
 
 The run without attackers takes the place of the twin. A study keeps no losses of single rows, so the paired test that
 confirms a small rise has the seeds as its units.
@@ -10,9 +10,9 @@ from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from statistics import fmean
 
-from dmtl.results._defence_table import Influence
-from dmtl.results._harm import FEW_ROWS, assess_harm
-from dmtl.results._metric import ONLINE_ERROR
+from dmtl.results.scores.defence_table import Influence
+from dmtl.results.scores.metric import ONLINE_ERROR
+from dmtl.results.verdict.harm import FEW_ROWS, assess_harm
 from dmtl.study._results import Ranks, Result
 from dmtl.study._scored_ranks import THREAT_SETTINGS
 

@@ -26,10 +26,10 @@ from dmtl.core.errors import DivergedError
 from dmtl.core.task import Task
 from dmtl.data._published import is_fetched
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_from_spec, parse_spec
-from dmtl.experiment.stages.method import HELD_OUT
+from dmtl.planner.choices.method import HELD_OUT
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import make_from_spec, parse_spec
 from dmtl.study._single_run import Done
 from dmtl.study._workers import compute_runs
 from dmtl.study.board import NONE, Board, Errors, Place

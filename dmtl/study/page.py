@@ -8,10 +8,10 @@ from pathlib import Path
 
 import numpy as np
 
-from dmtl.results.folder import to_json_value, translate_write_errors
 from dmtl.results.outputs import check_outputs
-from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
+from dmtl.results.storage.folder import to_json_value, translate_write_errors
+from dmtl.results.verdict.metrics import METRICS
 from dmtl.study._harm import find_unattacked_ranks, has_hidden_ruin
 from dmtl.study._results import COST_METRICS, Ranks, Result
 from dmtl.study.statistics import (

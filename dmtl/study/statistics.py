@@ -17,8 +17,8 @@ from numpy.typing import ArrayLike, NDArray
 
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.termination import SCORES, STEADY
-from dmtl.results._metric import (
+from dmtl.planner.common.termination import SCORES, STEADY
+from dmtl.results.scores.metric import (
     AUC,
     METRIC_SYNONYMS,
     ONLINE_ERROR,

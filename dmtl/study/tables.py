@@ -26,11 +26,9 @@ from math import isinf, isnan, nan
 from types import MappingProxyType
 from typing import NamedTuple
 
-from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
-from dmtl.results._streams import name_online_unit
-from dmtl.results.folder import to_json_value
-from dmtl.results.report.formatting import (
+from dmtl.inputs import text as texts
+from dmtl.results.scores.formatting import (
     describe_test_sets,
     divide_columns,
     format_number,
@@ -39,6 +37,8 @@ from dmtl.results.report.formatting import (
     name_metric,
     wrap_to_terminal,
 )
+from dmtl.results.scores.streams import name_online_unit
+from dmtl.results.storage.folder import to_json_value
 from dmtl.study._comparison import Note
 from dmtl.study.statistics import ALONE, METHOD_SETTINGS, STUDY, Cell, Table, compute_mean_places, is_alone
 

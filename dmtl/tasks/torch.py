@@ -14,7 +14,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.places import load_object
+from dmtl.inputs.places import load_object
 from dmtl.tasks._classes import check_labels
 from dmtl.tasks._torch_model import Criterion, TorchModel, choose_device, import_torch, make_criterion, set_threads
 from dmtl.tasks.rows import (

@@ -11,10 +11,10 @@ from textwrap import fill
 import dmtl
 from dmtl.cli._docstrings import Page, read_page
 from dmtl.cli.show import _format_plain_example
-from dmtl.experiment._aliases import ALIASES, MISSING_COMPONENTS
-from dmtl.experiment.families import is_screened_variant
-from dmtl.experiment.registry import list_component_names
-from dmtl.experiment.settings import merge_options
+from dmtl.settings.aliases import ALIASES, MISSING_COMPONENTS
+from dmtl.settings.families import is_screened_variant
+from dmtl.settings.registry import list_component_names
+from dmtl.settings.settings import merge_options
 
 HERE = Path(__file__).parent
 INTRODUCTION = """\

@@ -20,9 +20,9 @@ from dmtl.core.errors import DmtlError
 from dmtl.core.mailbox import make_inbox
 from dmtl.core.types import View
 from dmtl.data import Dataset
-from dmtl.experiment.registry import find_component
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
+from dmtl.settings.registry import find_component
 from dmtl.tasks import LeastSquares
 
 __all__ = ["picture"]

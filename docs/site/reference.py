@@ -18,9 +18,9 @@ import dmtl
 from dmtl.cli._docstrings import Page, Setting, read_page
 from dmtl.cli.main import cli
 from dmtl.cli.show import format_example, list_properties
-from dmtl.experiment.families import is_recommended, list_families
-from dmtl.experiment.registry import FOLDERS, get_import_path, list_component_kinds, list_component_names
 from dmtl.network.generators.files import read_bundled_sources
+from dmtl.settings.families import is_recommended, list_families
+from dmtl.settings.registry import FOLDERS, get_import_path, list_component_kinds, list_component_names
 
 __all__ = ["pages"]
 

@@ -11,7 +11,7 @@ from papers import cite_last_paragraph
 
 from dmtl.cli._docstrings import Page, read_page
 from dmtl.cli.show import KNOWLEDGE, read_knowledge
-from dmtl.experiment.registry import list_component_names
+from dmtl.settings.registry import list_component_names
 from dmtl.study._suite import STANDARD_ATTACKS
 
 PAGE = """\

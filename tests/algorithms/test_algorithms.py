@@ -12,9 +12,9 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.gradient_tracking import GradientTracking
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.support.networks import GRAPHS, Quadratic, joint, network, quadratics
 
 GRAPH = GRAPHS["random"]

@@ -13,8 +13,8 @@ from dmtl.attacks.gaussian import Gaussian
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.growth import Growth
 from dmtl.data import Dataset
-from dmtl.experiment.nodes import compute_common_smoothness
 from dmtl.network.weights import laplacian, metropolis
+from dmtl.planner.building.nodes import compute_common_smoothness
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.networks import Quadratic, network

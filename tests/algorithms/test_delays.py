@@ -8,8 +8,8 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.types import Needs
-from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.registry import find_component, list_component_names
 from tests.support.networks import Drawn, joint, network, quadratics
 
 PATIENT = [

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results.report.metrics import compute_series
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.metrics import compute_series
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 

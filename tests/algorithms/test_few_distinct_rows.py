@@ -8,9 +8,9 @@ from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
 import dmtl
-from dmtl.algorithms._empirical_bayes.averaging import average_priors
-from dmtl.algorithms._empirical_bayes.candidates import propose_directions, propose_local_ridges
-from dmtl.algorithms._empirical_bayes.rows import build_least_squares_rows
+from dmtl.algorithms.auto.empirical_bayes.averaging import average_priors
+from dmtl.algorithms.auto.empirical_bayes.candidates import propose_directions, propose_local_ridges
+from dmtl.algorithms.auto.empirical_bayes.rows import build_least_squares_rows
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares
 

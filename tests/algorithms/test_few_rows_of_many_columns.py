@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._mixed import alone_by_laplace
 from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.data import Dataset
+from dmtl.stats.mixed import alone_by_laplace
 from tests.support.mixed import build
 
 

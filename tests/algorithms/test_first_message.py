@@ -7,7 +7,7 @@ import pytest
 
 import dmtl
 from dmtl.study.kept import build_linear_task
-from tests.algorithms.empirical_bayes.test_empirical_bayes import drawn
+from tests.algorithms.auto.empirical_bayes.test_empirical_bayes import drawn
 from tests.support import commands
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is finished after")

@@ -5,12 +5,12 @@ import pytest
 import scipy.optimize
 
 import dmtl
-from dmtl._mixed import scaled_classifier
-from dmtl.algorithms._empirical_bayes import rows
+from dmtl.algorithms.auto.empirical_bayes import rows
 from dmtl.algorithms.coupled import _adaptive, _posteriors
 from dmtl.algorithms.wrappers._personalised import posterior
-from dmtl.experiment import _default_method
-from dmtl.experiment.config import parse_config
+from dmtl.planner.methods import default_method as _default_method
+from dmtl.settings.config import parse_config
+from dmtl.stats.mixed import scaled_classifier
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 

@@ -12,8 +12,8 @@ from dmtl.algorithms.penalties.spectral import Clustered, Relationship
 from dmtl.algorithms.penalties.tree import Tree
 from dmtl.core.errors import ConfigError
 from dmtl.core.strengths import resolve_relative_strengths
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.experiment.specs import make_from_spec
+from dmtl.settings.registry import find_component, list_component_names
+from dmtl.settings.specs import make_from_spec
 from tests.support.networks import GRAPHS
 from tests.support.shortcuts import make_graph_info
 

@@ -18,9 +18,9 @@ from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable, Smooth
 from dmtl.data import Dataset
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as cli
 from tests.support.networks import network

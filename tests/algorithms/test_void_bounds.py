@@ -11,11 +11,11 @@ import dmtl
 from dmtl.cli.main import cli
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Needs
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.saved_models import read_models
 from dmtl.formats.migration import migrate_settings
+from dmtl.planner.common.saved_models import read_models
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.algorithms.test_bounded_duals import ALONE, GRAPH, TASKS
 from tests.support import commands
 

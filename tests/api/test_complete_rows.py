@@ -8,7 +8,7 @@ import pytest
 from scipy.special import expit
 
 import dmtl
-from dmtl.experiment._auto import mixed_setup
+from dmtl.planner.methods import mixed_setup
 from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -56,7 +56,7 @@ def test_predictions_and_their_errors_are_those_of_the_filled_rows(monkeypatch):
 
 
 def test_a_table_without_gaps_has_no_further_summary(monkeypatch):
-    monkeypatch.delattr("dmtl.experiment._row_subsets._make_complete_subset")
+    monkeypatch.delattr("dmtl.planner.methods.row_subsets._make_complete_subset")
     assert fit(confounded().dropna()).summary().complete_rows is None
 
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.runtime.mpi.collective import MpiCollective
+from dmtl.mpi.collective import MpiCollective
 from dmtl.runtime.runner import Runner
 from tests.api.test_complete_rows import confounded
 from tests.mpi.jobs import send, wait_for_round

@@ -8,9 +8,9 @@ import pytest
 
 import dmtl
 from dmtl.api._fitting.request import Request
-from dmtl.experiment._folds import assign_folds
-from dmtl.experiment.config import parse_config
-from dmtl.results._model import validation
+from dmtl.planner.methods.folds import assign_folds
+from dmtl.results.models import validation
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl as command
 from tests.support.sites import draw_sites
 

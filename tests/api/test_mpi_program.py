@@ -148,10 +148,10 @@ def summarise_slowly():
     """Run the command, whose summary takes until the other process has waited for longer than ``LONGEST``."""
     from dmtl.__main__ import main
     from dmtl.cli import _fit
-    from dmtl.runtime.mpi.world import start_mpi
+    from dmtl.mpi.world import start_mpi
 
     rank = start_mpi().rank
-    from dmtl.runtime.mpi import shutdown
+    from dmtl.mpi import shutdown
 
     read_clock = shutdown.read_waiting_clock
     readings = []

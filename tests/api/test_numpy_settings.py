@@ -8,9 +8,9 @@ import pytest
 import dmtl
 from dmtl.algorithms import Diffusion
 from dmtl.attacks import ALIE, Sleeper
-from dmtl.experiment.specs import parse_spec
-from dmtl.results.files import read_config
+from dmtl.results.storage.files import read_config
 from dmtl.screens import TrimmedMean
+from dmtl.settings.specs import parse_spec
 
 SETTINGS = {
     "method": lambda real, whole: {"algorithm": Diffusion(real(0.125))},

@@ -11,10 +11,10 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks.alie import ALIE
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
+from dmtl.settings.config import parse_config
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.shortcuts import make_graph_info
 

@@ -95,7 +95,7 @@ def test_only_a_named_folder_stays(shops, tmp_path, monkeypatch):
 
 def test_a_stream_is_not_repeated_for_its_regret(monkeypatch):
     monkeypatch.setattr(
-        "dmtl.results.report.stream.compute_hindsight_losses", lambda *_: pytest.fail("it has read the rows again")
+        "dmtl.results.scores.stream.compute_hindsight_losses", lambda *_: pytest.fail("it has read the rows again")
     )
     assert "mean test" in repr(dmtl.simulate("ring", "synthetic", "diffusion", stream=2, step_size=0.1, rounds=3))
 

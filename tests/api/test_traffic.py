@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.mpi import backend
 from dmtl.runtime.links.trace import TracedComm
-from dmtl.runtime.mpi import backend
 from dmtl.runtime.runner import Runner
 
 pytestmark = pytest.mark.mpi

@@ -17,16 +17,16 @@ from dmtl.attacks.omniscient import Knowledge, bind_knowledge
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mixed, Outbox, Screen
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.cs_plus import CSPlus
 from dmtl.screens.median import Median
 from dmtl.screens.self_centred_clipping import SelfCentredClipping
 from dmtl.screens.trimmed_mean import TrimmedMean
+from dmtl.settings.config import parse_config
 from dmtl.tasks.hinge import Hinge
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic

@@ -10,12 +10,12 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks import Hug, Mirror, Push
 from dmtl.attacks.omniscient import Knowledge, bind_knowledge
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
+from dmtl.settings.config import parse_config
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.one_round import BYZANTINE, OTHERS, attacked, inbox, messages, view
 

@@ -31,12 +31,12 @@ from dmtl.attacks.two_faced import TwoFaced
 from dmtl.attacks.uniform_noise import UniformNoise
 from dmtl.attacks.zero_sum import ZeroSum
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.trimmed_mean import TrimmedMean
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.support.networks import network, quadratics
 from tests.support.one_round import HONEST, OTHERS, attacked, inbox, messages, view
 

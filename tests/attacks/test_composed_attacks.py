@@ -30,13 +30,13 @@ from dmtl.attacks.sybil import Sybil
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.core.mailbox import MAX_NORM, Mailbox, list_silent_rows, make_silence_marker
 from dmtl.core.types import Attack, Outbox, ProtocolAttack
-from dmtl.experiment.config import parse_config, to_toml
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
-from dmtl.results.checkpoints import unflatten_from_arrays
-from dmtl.results.report.reader import format_spec
+from dmtl.planner.plan import plan
+from dmtl.results.scores.reader import format_spec
+from dmtl.results.storage.checkpoints import unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
+from dmtl.settings.config import parse_config, to_toml
+from dmtl.settings.specs import describe_as_spec, make_from_spec, parse_spec
 from tests.support.networks import network, quadratics
 from tests.support.one_round import attacked, messages, view
 

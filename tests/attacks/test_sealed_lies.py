@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._empirical_bayes.records import HEADER_LENGTH
+from dmtl.algorithms.auto.empirical_bayes.records import HEADER_LENGTH
 from dmtl.algorithms.regularised._screened.rounds import Screened
-from dmtl.experiment._checked_run import find_powerless_attackers
-from dmtl.experiment._defence import false_models
-from dmtl.experiment.registry import list_component_names
+from dmtl.planner.checked_run import find_powerless_attackers
+from dmtl.planner.defence import false_models
+from dmtl.settings.registry import list_component_names
 from tests.support.mixed import LOSSES, build, draw_rows, run
 
 PENALTY = "trace-norm:screened=true"

@@ -5,9 +5,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment._checked_run import find_powerless_attackers
-from dmtl.experiment.config import parse_config
+from dmtl.planner.checked_run import find_powerless_attackers
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl as command
 from tests.support.runs import check_equal
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.attacks import _echo
+from dmtl.attacks.common import echo as _echo
 from dmtl.core.mailbox import make_inbox
 
 

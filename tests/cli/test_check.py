@@ -17,13 +17,11 @@ from dmtl.cli.check import build_check_sections
 from dmtl.cli.topology import describe_graph
 from dmtl.core.node import Node
 from dmtl.core.types import Outbox
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.generators.lattices import Complete, Grid, Hypercube, Ring, Star
 from dmtl.network.time_varying.changing_graph import measure_coverage
 from dmtl.network.topology import Topology
 from dmtl.network.weights import uniform
+from dmtl.planner.plan import plan
 from dmtl.results.report.layouts import lay_out_graph
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
@@ -31,6 +29,8 @@ from dmtl.screens.cs_plus import CSPlus
 from dmtl.screens.median import Median
 from dmtl.screens.self_centred_clipping import SelfCentredClipping
 from dmtl.screens.trimmed_mean import TrimmedMean
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.support.commands import dmtl
 
 SMALL = {"data": "synthetic:rows=20,features=4"}

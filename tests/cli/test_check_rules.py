@@ -14,11 +14,11 @@ from dmtl.cli._resilience import find_worst_case_capacity
 from dmtl.cli._rules import describe_agreement, judge_screen, make_honest_graph
 from dmtl.cli.main import cli
 from dmtl.core.types import Screen
-from dmtl.experiment import registry
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import list_component_names
 from dmtl.network.weights import build_adjacency_matrix
+from dmtl.planner.plan import plan
+from dmtl.settings import registry
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import list_component_names
 
 
 def job(**raw):

@@ -11,12 +11,12 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._inputs.cells import is_date
 from dmtl.cli import start
 from dmtl.cli.main import cli
+from dmtl.inputs.cells import is_date
 from dmtl.results.report.grid import build_grid
-from dmtl.results.report.metrics import summarise_run
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.metrics import summarise_run
 from tests.support.runs import summary_of
 
 

@@ -15,13 +15,13 @@ from dmtl.cli.main import cli
 from dmtl.cli.options import make_settings_reader
 from dmtl.cli.show import KNOWLEDGE, NEEDS, format_example
 from dmtl.core.types import Needs
-from dmtl.experiment import registry
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.families import RECOMMENDATIONS
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import get_import_path, list_component_kinds, list_component_names
-from dmtl.experiment.specs import get_setting_types
 from dmtl.network.generators.files import find_bundled_graphs
+from dmtl.planner.plan import plan
+from dmtl.settings import registry
+from dmtl.settings.config import parse_config
+from dmtl.settings.families import RECOMMENDATIONS
+from dmtl.settings.registry import get_import_path, list_component_kinds, list_component_names
+from dmtl.settings.specs import get_setting_types
 from tests.support.commands import dmtl
 
 SWITCHES_OF_STORED_RUNS = {("file", "by_type"), ("file", "guessed")}

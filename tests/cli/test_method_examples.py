@@ -6,8 +6,8 @@ import shlex
 import pytest
 
 from dmtl.cli._examples import METHOD_EXAMPLES
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 from tests.support import commands
 
 NUMBER = r"(\d+(?:\.\d+)?)"

@@ -5,8 +5,8 @@ import pandas as pd
 import pytest
 
 from dmtl import DivergedError, simulate
-from dmtl.results._defence_table import Influence, RankWeight
-from dmtl.results._verdict import Threat, judge_attack
+from dmtl.results.scores.defence_table import Influence, RankWeight
+from dmtl.results.verdict.verdict import Threat, judge_attack
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")

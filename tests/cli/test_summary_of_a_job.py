@@ -6,7 +6,7 @@ import pytest
 
 import dmtl
 from dmtl.cli import _fit
-from dmtl.experiment._checked_run import copy_plan
+from dmtl.planner.checked_run import copy_plan
 
 
 @pytest.mark.parametrize(

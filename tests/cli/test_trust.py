@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from dmtl.experiment._stored_code import has_import_path
+from dmtl.settings.stored_code import has_import_path
 from tests.support.commands import dmtl
 
 CODE = """

@@ -7,9 +7,9 @@ import re
 import pytest
 
 from dmtl.cli._docstrings import rewrap_docstring
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.results._defence import read_defence
+from dmtl.planner.plan import plan
+from dmtl.results.verdict.defence import read_defence
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl
 
 

@@ -4,11 +4,11 @@ from math import inf
 
 import pytest
 
-from dmtl._inputs.files import LIMITS, NODES
-from dmtl._inputs.variables import read_start_limit
 from dmtl.core.errors import ConfigError
-from dmtl.runtime.mpi.local_job import share_cores
-from dmtl.runtime.mpi.stalls import watch_for_stall
+from dmtl.inputs.files import LIMITS, NODES
+from dmtl.inputs.variables import read_start_limit
+from dmtl.mpi.local_job import share_cores
+from dmtl.mpi.stalls import watch_for_stall
 from tests.support.commands import dmtl
 
 

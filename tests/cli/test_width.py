@@ -7,7 +7,7 @@ import re
 import pytest
 
 from dmtl.cli.main import GROUPS, cli
-from dmtl.experiment.registry import list_component_kinds, list_component_names
+from dmtl.settings.registry import list_component_kinds, list_component_names
 from tests.support.commands import dmtl
 
 DATA = ("--data", "synthetic:rows=40", "--ranks", "8", "--rounds", "20")

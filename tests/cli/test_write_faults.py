@@ -12,8 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from dmtl import load
-from dmtl.results._defence import read_defence
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.verdict.defence import read_defence
 from tests.api.test_complete_rows import confounded
 from tests.support.commands import Done, dmtl
 from tests.support.runs import final

@@ -13,11 +13,11 @@ from dmtl.algorithms.penalties import LowRank
 from dmtl.core.loop import run
 from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.types import Inbox, Outbox
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.experiment.specs import make_from_spec, parse_spec
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint, unflatten_from_arrays
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
+from dmtl.settings.registry import find_component, list_component_names
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.support.networks import GRAPHS, network, quadratics
 
 VARIANTS = (

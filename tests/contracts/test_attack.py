@@ -11,12 +11,12 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.attacks.dual import Dual
 from dmtl.attacks.omniscient import Knowledge, bind_knowledge, walk_attacks
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.experiment.specs import get_setting_types
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
-from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
+from dmtl.results.storage.checkpoints import flatten_to_arrays, unflatten_from_arrays
 from dmtl.screens.average import Average
+from dmtl.settings.registry import find_component, list_component_names
+from dmtl.settings.specs import get_setting_types
 from tests.support.networks import quadratics
 from tests.support.one_round import BYZANTINE, OTHERS, inbox, messages, view
 

@@ -11,9 +11,9 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import BUILTIN, find_component
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.runner import Runner
+from dmtl.settings.registry import BUILTIN, find_component
 from dmtl.tasks._torch_model import TorchModel
 
 pytest.importorskip("torch")

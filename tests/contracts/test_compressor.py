@@ -10,9 +10,9 @@ from hypothesis.extra.numpy import arrays
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import make_silence_marker
-from dmtl.experiment.registry import list_component_names
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.compressors._numbers import as_float32, round_to_bfloat16
+from dmtl.settings.registry import list_component_names
+from dmtl.settings.specs import make_from_spec, parse_spec
 
 VARIANTS = {
     "quantise": (":bits=1", ":bits=2", ":bits=5", ":bits=9", ":bits=16"),

@@ -13,7 +13,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.data._published import PUBLISHED_SETS
 from dmtl.data.pool import Data, Pool
 from dmtl.data.scale import standardise
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 from tests.support.published import fill_cache
 from tests.support.shortcuts import draw_dataset
 

@@ -14,10 +14,10 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.types import Recovery
-from dmtl.experiment.accepted import find_recovery
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan, plan
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.planner.derived.accepted import find_recovery
+from dmtl.planner.plan import Plan, plan
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import find_component, list_component_names
 from tests.contracts.test_algorithm import VARIANTS
 from tests.support.deaths import Death, Ended, with_deaths
 

@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 
 from dmtl import load
-from dmtl.experiment.accepted import list_supported_options
-from dmtl.experiment.families import DEFENDED_RELATIVES, get_family_name
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import BUILTIN, find_component
+from dmtl.planner.derived.accepted import list_supported_options
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.runner import Runner
+from dmtl.settings.families import DEFENDED_RELATIVES, get_family_name
+from dmtl.settings.registry import BUILTIN, find_component
 
 NETWORK = {"data": "synthetic:clusters=1,spread=0.2,rows=60,features=4", "ranks": 6, "topology": "complete"}
 HONEST = [0, 1, 3, 4, 5]

@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._empirical_bayes import method as empirical_bayes
-from dmtl.algorithms._empirical_bayes import sealed
-from dmtl.algorithms._empirical_bayes.votes import VOTE_WIDTHS
-from dmtl.algorithms._median_pull.method import MedianPull
-from dmtl.algorithms._median_pull.probe import Probe
+from dmtl.algorithms.auto.empirical_bayes import method as empirical_bayes
+from dmtl.algorithms.auto.empirical_bayes import sealed
+from dmtl.algorithms.auto.empirical_bayes.votes import VOTE_WIDTHS
+from dmtl.algorithms.auto.median_pull.method import MedianPull
+from dmtl.algorithms.auto.median_pull.probe import Probe
 from dmtl.peer._training.probed import _ProbedTensors
 from dmtl.runtime.simulated import run_nodes
 from tests.contracts.test_minority import make_view

@@ -9,7 +9,7 @@ import pytest
 
 from dmtl.data.features import map_features
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 
 COLUMNS = 3
 

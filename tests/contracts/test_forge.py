@@ -6,8 +6,8 @@ import pytest
 
 from dmtl import Needs
 from dmtl.algorithms.coupled.local import is_plain_local
-from dmtl.experiment.registry import list_component_names
-from dmtl.results._defence import read_defence
+from dmtl.results.verdict.defence import read_defence
+from dmtl.settings.registry import list_component_names
 from tests.contracts.test_algorithm import made
 from tests.support.commands import dmtl
 

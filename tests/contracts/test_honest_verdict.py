@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 from tests.contracts.test_forge import claims_a_defence
 
 pytestmark = [pytest.mark.every_case, pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")]

@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._empirical_bayes.votes import VOTE_WIDTHS, aggregate_votes
-from dmtl.algorithms._median_pull.validated_pull import ValidatedPull
-from dmtl.experiment.specs import make_from_spec
-from tests.algorithms.median_pull.test_median_pull import make_sites
+from dmtl.algorithms.auto.empirical_bayes.votes import VOTE_WIDTHS, aggregate_votes
+from dmtl.algorithms.auto.median_pull.validated_pull import ValidatedPull
+from dmtl.settings.specs import make_from_spec
+from tests.algorithms.auto.median_pull.test_median_pull import make_sites
 
 SHIFT = 1e-4
 MINORITIES = [(3, 1), (6, 2), (9, 4)]

@@ -7,9 +7,9 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.node import Node
-from dmtl.experiment._batching import collect_fallbacks
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.experiment.specs import make_from_spec
+from dmtl.planner.common.batching import collect_fallbacks
+from dmtl.settings.registry import find_component, list_component_names
+from dmtl.settings.specs import make_from_spec
 from dmtl.tasks import Hinge, LeastSquares, Logistic, Softmax
 from tests.contracts.test_algorithm import ALGORITHMS, made
 from tests.support.networks import network

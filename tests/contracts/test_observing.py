@@ -8,12 +8,12 @@ import pytest
 from dmtl import load
 from dmtl.algorithms.wrappers import until
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment import nodes
-from dmtl.experiment._defence.twin_plan import is_twin_needed
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.planner.building import nodes
+from dmtl.planner.derived.twin_plan import is_twin_needed
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
+from dmtl.settings.registry import find_component, list_component_names
 
 ROUNDS = 7
 RUN = {

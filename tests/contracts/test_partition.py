@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Pool
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 
 
 def pool_of(ranks: int, groups: int, seed: int) -> Pool:

@@ -9,7 +9,7 @@ import pytest
 
 from dmtl.data.pool import Dataset
 from dmtl.data.split import replace_training_rows
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 
 
 def dataset(classes: int, seed: int = 0) -> Dataset:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import find_component, list_component_names
 
 
 @pytest.mark.parametrize("name", list_component_names("algorithm"))

@@ -13,10 +13,10 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.node import Node
 from dmtl.data import Dataset
 from dmtl.data.collective import Collective
-from dmtl.experiment._privacy_budget import list_leaks
-from dmtl.experiment.registry import BUILTIN, find_component
-from dmtl.experiment.specs import make_screen
+from dmtl.planner.common.privacy_budget import list_leaks
 from dmtl.runtime.runner import Runner
+from dmtl.settings.registry import BUILTIN, find_component
+from dmtl.settings.specs import make_screen
 from dmtl.tasks import LeastSquares, Logistic, NegativeBinomial, Poisson, Softmax
 
 pd = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")

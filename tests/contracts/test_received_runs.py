@@ -21,11 +21,11 @@ import pandas as pd
 import pytest
 
 import dmtl as package
-from dmtl import places
 from dmtl.cli.main import cli
 from dmtl.core.errors import DmtlError
-from dmtl.experiment.saved_models import read_models
-from dmtl.results._model.model_file import pack_arrays
+from dmtl.inputs import places
+from dmtl.planner.common.saved_models import read_models
+from dmtl.results.models.model_file import pack_arrays
 from tests.support.archives import unpack
 from tests.support.commands import dmtl
 

@@ -17,13 +17,13 @@ from dmtl.core.message_status import Status
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Bound, Inbox, Mixed, Screen, View
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.guarantees import HonestGraph
 from dmtl.network.weights import build_adjacency_matrix
-from dmtl.screens._budget import Budgeted
-from dmtl.screens._distances import average_clipped_rows, compute_distances, sum_neighbour_weights
+from dmtl.screens.common.budget import Budgeted
+from dmtl.screens.common.distances import average_clipped_rows, compute_distances, sum_neighbour_weights
 from dmtl.screens.piped import Piped
+from dmtl.settings.registry import find_component, list_component_names
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.support.networks import mixer
 
 MORE = (

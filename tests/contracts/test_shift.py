@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 
 
 def dataset(held: int) -> Dataset:

@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment.families import FAMILIES
-from dmtl.experiment.stages.network import build_network
+from dmtl.planner.stages.network import build_network
 from dmtl.runtime.runner import Runner
+from dmtl.settings.families import FAMILIES
 from dmtl.study._references import fill_screen_budgets
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")

@@ -5,7 +5,7 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 from dmtl.study._shared_solver import has_own_solver
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")

@@ -11,7 +11,7 @@ import pytest
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Clipping, Curved, Dual, Proximable, Reweighting, Smooth, Weighted
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 from dmtl.tasks._poisson import PoissonTask
 from dmtl.tasks.rows import RidgeTask
 

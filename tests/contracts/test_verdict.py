@@ -5,11 +5,11 @@ import pytest
 from scipy.stats import ttest_rel
 
 from dmtl import load
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.results._defence import judge_run
+from dmtl.planner.plan import plan_for_runner
+from dmtl.results.verdict.defence import judge_run
 from dmtl.runtime.observers import Observer, TrustLog
 from dmtl.runtime.runner import Runner
+from dmtl.settings.registry import find_component, list_component_names
 from tests.contracts.test_forge import claims_a_defence
 
 ATTACKS = ("nan", "constant:value=1e6", "sign-flip", "sleeper:t0=3,inner=nan")

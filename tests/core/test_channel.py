@@ -29,7 +29,7 @@ from dmtl.network.time_varying.matching import Matching
 from dmtl.network.time_varying.one_peer_exponential import OnePeerExponential
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis, uniform
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.median import Median

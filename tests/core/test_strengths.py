@@ -19,10 +19,10 @@ from dmtl.algorithms.regularised.central import make_problem
 from dmtl.core.errors import ConfigError
 from dmtl.core.strengths import get_numeric_strength, is_relative, resolve_relative_strengths
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import hash_config, parse_config, to_toml
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.planner.plan import plan
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.settings.config import hash_config, parse_config, to_toml
+from dmtl.settings.specs import describe_as_spec, make_from_spec, parse_spec
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
 from tests.support.runs import unpacked

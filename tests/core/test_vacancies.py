@@ -11,7 +11,7 @@ from dmtl.algorithms import Diffusion
 from dmtl.core.mailbox import make_inbox
 from dmtl.core.message_status import describe_messages
 from dmtl.core.mixing import Mixer, Rule
-from dmtl.experiment.specs import make_screen
+from dmtl.settings.specs import make_screen
 from tests.support.node_batches import compare, linear_tasks
 from tests.support.one_round import view
 

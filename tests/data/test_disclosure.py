@@ -12,8 +12,8 @@ import pytest
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
 from dmtl.data.file import File
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl
 from tests.support.planted import DATA, NUMBERS, TEXTS, find_planted, write_sites
 

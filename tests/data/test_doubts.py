@@ -9,7 +9,7 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.settings.specs import make_from_spec, parse_spec
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from dmtl._inputs.files import read_input, read_text
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
 from dmtl.data.tables.streams import choose_encoding, open_text
+from dmtl.inputs.files import read_input, read_text
 from tests.support.commands import dmtl
 
 NAMES = [
@@ -60,7 +60,7 @@ def test_utf_8_needs_no_library(tmp_path):
     (tmp_path / "rows.csv").write_text("city\nZürich\n", "utf-8")
     program = """
 import pathlib, sys
-from dmtl._inputs.files import read_text
+from dmtl.inputs.files import read_text
 from dmtl.data.tables.streams import open_text
 with open_text(pathlib.Path(sys.argv[1]), "utf-8") as file:
     assert file.read() == read_text(sys.argv[1])

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from dmtl.cli.main import cli
 from dmtl.core.errors import ConfigError
 from dmtl.data.features import MAX_MAPPED_FEATURES, RBF, Polynomial
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan, plan
+from dmtl.planner.plan import Plan, plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 RANKS = 5
 ROUNDS = 4

@@ -12,14 +12,14 @@ import numpy as np
 import pytest
 from scipy import io
 
-from dmtl._inputs import files
 from dmtl.core.errors import ConfigError
 from dmtl.data import optional
 from dmtl.data.file import File
 from dmtl.data.sparse import to_dense
-from dmtl.experiment.config import parse_config as load_settings
-from dmtl.experiment.settings import read_settings_file as read_settings
+from dmtl.inputs import files
 from dmtl.network.generators.files import File as GraphFile
+from dmtl.settings.config import parse_config as load_settings
+from dmtl.settings.settings import read_settings_file as read_settings
 from tests.data.test_dialects import own_pools
 from tests.support.commands import dmtl
 

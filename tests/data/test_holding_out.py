@@ -6,7 +6,7 @@ import pytest
 import dmtl
 from dmtl.data._holding_out import hold_out_groups
 from dmtl.data.split import draw_held_out
-from dmtl.experiment._folds import assign_folds
+from dmtl.planner.methods.folds import assign_folds
 
 
 def plan_rare_class(tmp_path, is_shared=False, **settings):

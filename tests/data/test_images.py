@@ -14,7 +14,7 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data._images.cifar import read_batch
-from dmtl.experiment.specs import make_from_spec
+from dmtl.settings.specs import make_from_spec
 from dmtl.study.published import _mnist
 
 RNG = np.random.default_rng(0)

@@ -7,7 +7,7 @@ import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.file import File, adapt_file_to_loss, adapt_file_to_schema
-from dmtl.experiment.config import parse_config as load_config
+from dmtl.settings.config import parse_config as load_config
 from tests.data.test_dialects import own_pools
 from tests.data.test_meanings import load, predict
 from tests.support.commands import dmtl as run_command

@@ -7,9 +7,9 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.settings import combine_settings, read_settings_file
-from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.settings.config import parse_config
+from dmtl.settings.settings import combine_settings, read_settings_file
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.data.test_dialects import own_pools
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")

@@ -10,10 +10,10 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.localisation import CORNERS, Localisation
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.generators.near import Near, draw_position
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from dmtl.tasks.bearing import Bearing
 from tests.support.shortcuts import draw_dataset
 

@@ -11,7 +11,7 @@ import pytest
 import dmtl.data.optional as optional
 from dmtl.core.errors import ConfigError
 from dmtl.data._published import PUBLISHED_SETS
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 
 
 def refuse(name: str) -> Any:

@@ -7,8 +7,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data._gaps import describe_observed_values, estimate_population
 from dmtl.data.file import File
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 from tests.data.test_dialects import own_pools
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")

@@ -14,8 +14,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.data.partition import IID, Dirichlet, DirichletGroups, Natural, QuantitySkew, Shards
 from dmtl.data.pool import Partition, Pool
-from dmtl.experiment.specs import make_from_spec
 from dmtl.formats.migration import migrate_settings
+from dmtl.settings.specs import make_from_spec
 
 
 def pool_of(classes: int = 10, each: int = 100, group: int = 1, tasks: int = 1) -> Pool:

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from dmtl._inputs.files import read_input, read_text
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.settings import combine_settings
-from dmtl.experiment.specs import parse_spec
+from dmtl.inputs.files import read_input, read_text
+from dmtl.settings.settings import combine_settings
+from dmtl.settings.specs import parse_spec
 from dmtl.study._suite import expand_suite
 from dmtl.study.grid import parse_over, read_study
 from tests.support.commands import dmtl

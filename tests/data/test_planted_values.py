@@ -20,7 +20,7 @@ pytest.importorskip("pandas", reason="tables are read by the optional package pa
 FAMILIES = ("empirical-bayes", "trace-norm", "laplacian", "nids", "fedavg-gossip", "mgda", "resilient-mtl", "ifca")
 RECORDING = """
 from dmtl.__main__ import main
-from dmtl.runtime.mpi import collective, handshake
+from dmtl.mpi import collective, handshake
 
 def recorded(function):
     def wrapper(*arguments):

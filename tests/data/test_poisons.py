@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from dmtl.core.errors import ConfigError
 from dmtl.data.poison import LabelFlip, NoiseFeatures, RandomLabels, RotateLabels, WrongTask
 from dmtl.data.pool import Dataset, Poison
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 
 
 def dataset(y: np.ndarray, classes: int, x: np.ndarray | None = None) -> Dataset:

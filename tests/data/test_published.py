@@ -11,7 +11,7 @@ import pytest
 import dmtl
 import dmtl.data
 from dmtl.data._published import PUBLISHED_SETS
-from dmtl.experiment.config import parse_config
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl as command
 from tests.support.published import TASK, draw_set, expect_file, fill_cache
 

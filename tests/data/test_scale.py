@@ -7,9 +7,9 @@ import pytest
 
 from dmtl.data.pool import Pool
 from dmtl.data.scale import Statistics, compute_common_scale, compute_statistics, is_scale_disputed
-from dmtl.experiment._data_warnings import get_column_name, warn_of_scales
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.checks.data_warnings import get_column_name, warn_of_scales
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 
 
 def ranks(seed, count):

@@ -12,10 +12,10 @@ import pytest
 import dmtl
 from dmtl.cli.main import cli
 from dmtl.data.split import TEST, is_training
-from dmtl.experiment._checked_run import get_datasets
-from dmtl.experiment._folds import assign_folds
-from dmtl.experiment.config import parse_config
-from dmtl.results.report.reader import read_run
+from dmtl.planner.checked_run import get_datasets
+from dmtl.planner.methods.folds import assign_folds
+from dmtl.results.scores.reader import read_run
+from dmtl.settings.config import parse_config
 
 TARGETS = "file:table.csv,target=y0+y1+y2,missing=mean"
 

@@ -17,8 +17,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import compute_pixel_scale, compute_statistics, standardise
 from dmtl.data.shift import Noise, Rotation
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan, plan
+from dmtl.planner.plan import Plan, plan
+from dmtl.settings.config import parse_config
 from tests.support.shortcuts import draw_dataset
 
 

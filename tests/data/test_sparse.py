@@ -12,10 +12,10 @@ from dmtl.data.file import File
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
 from dmtl.data.split import fill_missing_features
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.results._model.trained import Trained
+from dmtl.planner.plan import plan
+from dmtl.results.models.trained import Trained
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from dmtl.tasks import Hinge, LeastSquares, Logistic, Softmax
 
 sparse = pytest.importorskip("scipy.sparse")

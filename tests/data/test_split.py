@@ -12,7 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.scale import standardise
 from dmtl.data.split import choose_tasks, draw_stratified_order
-from dmtl.experiment.registry import find_component
+from dmtl.settings.registry import find_component
 from tests.support.shortcuts import draw_dataset
 
 

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 from tests.data.test_disclosure import cache_without_lock, plan_apart
 from tests.support.commands import dmtl
 

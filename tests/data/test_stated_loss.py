@@ -8,7 +8,7 @@ import pytest
 from scipy.io import savemat
 
 import dmtl
-from dmtl.experiment.config import parse_config
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl as command
 
 FORMS = ("csv", "parquet", "feather", "dta", "xlsx", "sav", "npz", "mat", "h5", "svm", "json", "folder")

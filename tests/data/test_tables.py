@@ -7,8 +7,8 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 
 pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 

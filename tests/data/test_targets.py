@@ -8,9 +8,9 @@ import pytest
 import dmtl
 from dmtl.api.estimators import MultiTaskRegressor
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support import commands
 
 RNG = np.random.default_rng(0)

@@ -24,8 +24,8 @@ from benchmarks.runner.summaries import (
     tabulate_headline,
 )
 from dmtl.data import Dataset
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import parse_spec
+from dmtl.settings.registry import BUILTIN
+from dmtl.settings.specs import parse_spec
 from dmtl.study._suite import STANDARD_ATTACKS
 from tests.releases.documented import list_released_components
 from tests.support.pages import ROOT

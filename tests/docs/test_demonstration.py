@@ -6,7 +6,7 @@ import pytest
 import dmtl
 from benchmarks.suites import demonstration
 from benchmarks.suites.demonstration import SETTINGS, STEPS, describe_steps
-from dmtl.experiment.settings import merge_options
+from dmtl.settings.settings import merge_options
 
 
 def test_each_person_trains_on_one_recording_of_every_exercise():

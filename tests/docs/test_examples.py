@@ -18,8 +18,8 @@ from scipy.optimize import approx_fprime
 import dmtl
 from dmtl.cli.main import cli
 from dmtl.data import Dataset
-from dmtl.results.report.metrics import summarise_run
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.metrics import summarise_run
 from dmtl.tasks import LeastSquares
 from tests.support.commands import dmtl as run_command
 from tests.support.pages import blocks, differences, save_readme_files, typed

@@ -4,7 +4,7 @@ import re
 import runpy
 
 from dmtl.cli._docstrings import read_page
-from dmtl.experiment.registry import list_component_names
+from dmtl.settings.registry import list_component_names
 from tests.support.pages import ROOT
 
 

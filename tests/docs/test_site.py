@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.experiment.registry import find_component, list_component_kinds, list_component_names
+from dmtl.settings.registry import find_component, list_component_kinds, list_component_names
 
 ROOT = Path(__file__).parents[2]
 SITE = ROOT / "docs/site"

@@ -12,7 +12,8 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl._inputs.advice import (
+from dmtl.cli.main import cli
+from dmtl.inputs.advice import (
     StoredText,
     advise,
     format_stored_text,
@@ -20,8 +21,7 @@ from dmtl._inputs.advice import (
     use_command_line,
     use_entry_point,
 )
-from dmtl._inputs.kinds import add_reason
-from dmtl.cli.main import cli
+from dmtl.inputs.kinds import add_reason
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import Config, select_result_settings
-from dmtl.results.checkpoints import Saved
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.checkpoints import Saved
+from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.runtime.abilities import Feature, is_feature_supported
+from dmtl.settings.config import Config, select_result_settings
 from tests.entry_points import ways
 from tests.entry_points.feature_table import RESTRICTIONS_BY_ENTRY_POINT, format_feature_table
 from tests.entry_points.ways import BY_ITSELF, CASES, FEATURES, NETWORK, RANKS, Happened

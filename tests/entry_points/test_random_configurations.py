@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_screen, parse_screen_chain
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import make_screen, parse_screen_chain
 from tests.support.commands import dmtl
 
 spec = importlib.util.spec_from_file_location(

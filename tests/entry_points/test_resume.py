@@ -14,11 +14,11 @@ import numpy as np
 import pytest
 
 from dmtl.formats.host_files import get_host_prefix
-from dmtl.results import files
-from dmtl.results._sites import list_site_warnings
-from dmtl.results.checkpoints import Saved
-from dmtl.results.files import read_events, read_rank_logs
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage import files
+from dmtl.results.storage.checkpoints import Saved
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.storage.sites import list_site_warnings
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked
 from tests.support.shortcuts import find_run_members

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from dmtl.formats.host_files import find_last_run_number
-from dmtl.results.checkpoints import Saved, format_loss_marker_name
-from dmtl.results.ending import read_ending
-from dmtl.results.files import read_events, read_rank_logs
-from dmtl.results.report.formatting import format_number
+from dmtl.results.scores.formatting import format_number
+from dmtl.results.storage.checkpoints import Saved, format_loss_marker_name
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.verdict.ending import read_ending
 from tests.support.commands import dmtl
 from tests.support.runs import final, unpacked
 

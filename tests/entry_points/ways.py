@@ -23,7 +23,7 @@ import tomli_w
 
 import dmtl
 from dmtl.cli import start
-from dmtl.results.files import read_arrays, read_events, read_rank_logs
+from dmtl.results.storage.files import read_arrays, read_events, read_rank_logs
 from dmtl.runtime.abilities import Feature
 from tests.support import commands
 from tests.support.shortcuts import find_run_members
@@ -200,8 +200,8 @@ BY_ITSELF = (Feature.SIMULATED, Feature.VIRTUAL_TIME)
 
 def _in_a_job(folder: Path) -> None:
     """Play all cases, and write what has happened in this process after each."""
-    from dmtl.runtime.mpi.backend import MpiBackend
-    from dmtl.runtime.mpi.world import start_mpi
+    from dmtl.mpi.backend import MpiBackend
+    from dmtl.mpi.world import start_mpi
 
     comm, outcomes = start_mpi(), {}
     out = folder / f"mpirun-{comm.size}"

@@ -13,12 +13,12 @@ import numpy as np
 
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment.config import parse_config, read_settings_file
-from dmtl.experiment.plan import Plan, plan
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.planner.plan import Plan, plan
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
+from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.runtime.signals import SIGNALS
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config, read_settings_file
 from tests.support.runs import final
 from tests.support.waiting import wait_until
 

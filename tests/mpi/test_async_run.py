@@ -8,7 +8,7 @@ import signal
 import numpy as np
 import pytest
 
-from dmtl.results.checkpoints import Saved
+from dmtl.results.storage.checkpoints import Saved
 from dmtl.runtime.simulated import run_nodes
 from tests.mpi.jobs import DATA, ENDLESS, events, has_event, plan_of, send, shorten, wait_for_round
 from tests.support import abreast

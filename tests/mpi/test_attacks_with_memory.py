@@ -13,7 +13,7 @@ WATCHED = "--screen step-clipping:tolerance=0.3 --loss mlp:hidden=8,batch=4 --lr
 
 @pytest.mark.parametrize(
     "attack",
-    ["rewind", "tests.experiment.test_function_attack:fade", pytest.param(f"rewind {WATCHED}", id="tolerance")],
+    ["rewind", "tests.settings.test_function_attack:fade", pytest.param(f"rewind {WATCHED}", id="tolerance")],
 )
 def test_a_resumed_job_gives_the_models_of_one_process(shared_job, tmp_path, attack):
     options = "run --data synthetic:rows=20,features=3 --ranks 4 --topology complete --byzantine 2 --link drop=0.2"

@@ -12,7 +12,7 @@ WORKER = str(Path(__file__).with_name("worker_collectives.py"))
 COUNTING = """
 import os
 from dmtl.__main__ import main
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi.world import start_mpi
 
 everybody = start_mpi()
 from mpi4py import MPI
@@ -40,7 +40,7 @@ main()
 RESIZING = """
 import numpy as np
 from dmtl.__main__ import main
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi.world import start_mpi
 
 everybody = start_mpi()
 from mpi4py import MPI

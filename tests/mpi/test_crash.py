@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.checkpoints import Saved
+from dmtl.results.storage.checkpoints import Saved
 from tests.mpi.jobs import DATA, check_survivors, events, send, wait_for_round
 from tests.support.waiting import TIMEOUT
 

@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 
 from dmtl.core.mailbox import Mailbox
+from dmtl.mpi import stalls, world
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.links.failures import log_stall
-from dmtl.runtime.mpi import stalls, world
 
 TWO_HOSTS = {"OMPI_COMM_WORLD_SIZE": "4", "OMPI_COMM_WORLD_LOCAL_SIZE": "2"}
 HAN = "OMPI_MCA_coll_han_priority"
@@ -48,7 +48,7 @@ def test_a_time_out_between_hosts_points_to_their_releases(monkeypatch):
         monkeypatch.setenv(name, value)
     monkeypatch.setattr(stalls, "PAUSE", 0.001)
     monkeypatch.setattr(stalls, "end_job", lambda reason, _: sys.exit(reason))
-    monkeypatch.setitem(sys.modules, "dmtl.runtime.mpi.roll_call", Mock())  # It would start MPI.
+    monkeypatch.setitem(sys.modules, "dmtl.mpi.roll_call", Mock())  # It would start MPI.
     with pytest.raises(SystemExit, match="different releases of dmtl"):
         stalls._watch_wait(Event(), 0.0, is_mpi_init=False)
 
@@ -68,7 +68,7 @@ def test_only_silence_in_round_0_on_several_hosts_points_to_the_interfaces(caplo
 
 
 def send_once_the_receiver_sleeps():
-    from dmtl.runtime.mpi.requests import Connections
+    from dmtl.mpi.requests import Connections
 
     comm = world.start_mpi()
     graph = nx.complete_graph(3)
@@ -94,7 +94,7 @@ def test_a_long_wait_sleeps(shared_job):
 def read_after_three_sends():
     from mpi4py import MPI
 
-    from dmtl.runtime.mpi.remote import Incoming, Outgoing
+    from dmtl.mpi.remote import Incoming, Outgoing
 
     comm = MPI.COMM_SELF.Dup()
     sender = Outgoing(comm, 0, (1, 1), float, lanes=2)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import read_rank_logs
+from dmtl.results.storage.files import read_rank_logs
 from dmtl.runtime.observers import RunWarning
 
 pytestmark = pytest.mark.mpi

@@ -16,9 +16,9 @@ import signal, sys
 from pathlib import Path
 from dmtl.__main__ import main
 from dmtl.cli import _closing
-from dmtl.runtime.mpi import notices
-from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.launchers import detect_launcher
+from dmtl.mpi import notices
+from dmtl.mpi.backend import MpiBackend
+from dmtl.mpi.launchers import detect_launcher
 
 run_rounds, limit_patience = MpiBackend.run_rounds, notices.Notices._limit_patience
 print_lines = _closing.print_closing_lines

@@ -9,8 +9,8 @@ from itertools import pairwise
 
 import pytest
 
-from dmtl.results._defence import read_defence
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.verdict.defence import read_defence
 from tests.mpi.jobs import events, send, wait_for_round
 from tests.runtime.test_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl
@@ -83,8 +83,8 @@ def test_a_job_has_the_verdict_of_the_simulator(processes, ranks, options, share
 
 def list_sends_and_waits(options):
     """Run a command as one process of a job, and return a letter for each send of the twin and each wait."""
-    from dmtl.runtime.mpi.requests import Connections
-    from dmtl.runtime.mpi.wire import MpiWire
+    from dmtl.mpi.requests import Connections
+    from dmtl.mpi.wire import MpiWire
 
     letters = []
     post = MpiWire.post
@@ -152,7 +152,7 @@ def run_with_a_small_budget(*arguments):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dmtl.algorithms._relay.selection.SUMMARY_BYTES", 1024)
         patch.setattr("dmtl.algorithms._relay.selection.FEWEST_KEPT", 1)
-        patch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
+        patch.setattr("dmtl.planner.methods.mixed_setup.MAX_SEPARATE_RANKS", 2)
         return dmtl(*arguments)
 
 

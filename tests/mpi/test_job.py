@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
 from tests.mpi.jobs import DATA
 from tests.support.waiting import TIMEOUT
 
@@ -90,8 +90,8 @@ def test_the_launcher_of_another_mpi_is_named_by_rank_0(tmp_path):
 def test_a_message_longer_than_mpi_can_count_is_refused(mpirun):
     code = (
         "from types import SimpleNamespace\n"
-        "from dmtl.runtime.mpi.world import start_mpi\n"
-        "from dmtl.runtime.mpi.sync import connect\n"
+        "from dmtl.mpi.world import start_mpi\n"
+        "from dmtl.mpi.sync import connect\n"
         "connect(start_mpi(), SimpleNamespace(message_format=((2, 2**30), None)))\n"
     )
     done = mpirun(1, "-c", code)

@@ -31,7 +31,7 @@ else:
 FROZEN = """
 import os, signal, threading, time
 from pathlib import Path
-from dmtl.runtime.mpi import stalls
+from dmtl.mpi import stalls
 
 rank = int(os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")))
 
@@ -65,14 +65,14 @@ if os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")) == "1":
         time.sleep(0.05)
     os._exit(1)
 from dmtl.__main__ import main
-from dmtl.runtime.mpi import stalls
+from dmtl.mpi import stalls
 stalls.read_waiting_clock = itertools.count(0, stalls.PAUSE / 2).__next__  # A late look cannot skip the warning.
 main()
 """
 SLOW_LAUNCHER = """
 import fcntl, os, signal, subprocess, sys
 from mpi4py import MPI
-from dmtl.runtime.mpi.shutdown import terminate_job
+from dmtl.mpi.shutdown import terminate_job
 
 MPI.COMM_WORLD.Barrier()
 if MPI.COMM_WORLD.rank == 1:
@@ -89,7 +89,7 @@ import sys, threading, mpi4py
 mpi4py.rc.thread_level = sys.argv[1]
 from mpi4py import MPI
 import numpy as np, dmtl
-from dmtl.runtime.mpi.requests import Connections
+from dmtl.mpi.requests import Connections
 
 threads, wait = set(), Connections.wait
 Connections.wait = lambda *given: (threads.add(threading.current_thread()), wait(*given))[1]

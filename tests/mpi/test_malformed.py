@@ -7,10 +7,10 @@ import re
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.planner.plan import plan
+from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.runs import final
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
@@ -42,7 +42,7 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
     }
     code = (
         "from dmtl.cli.start import start_run\n"
-        "from dmtl.runtime.mpi.world import start_mpi\n"
+        "from dmtl.mpi.world import start_mpi\n"
         "from tests.support.fair_clock import FairClock\n"
         f"FairClock().start({str(tmp_path)!r}, start_mpi())\n"
         f"raise SystemExit(start_run(lambda: {settings!r}))"

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
 from tests.support.commands import dmtl
 from tests.support.named_sites import NODES, SITES, write_sites
 

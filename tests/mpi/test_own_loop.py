@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results.files import read_events, read_rank_logs
-from dmtl.runtime.mpi.world import detect_launcher
+from dmtl.mpi.world import detect_launcher
+from dmtl.results.storage.files import read_events, read_rank_logs
 from tests.support import commands
 from tests.support.waiting import TIMEOUT
 

@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 from dmtl import load
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.saved_models import read_models
-from dmtl.results._model.new_tasks import find_largest_population
-from dmtl.results.files import read_config
-from dmtl.runtime.mpi.collective import MpiCollective
+from dmtl.mpi.collective import MpiCollective
+from dmtl.planner.common.saved_models import read_models
+from dmtl.planner.plan import plan_for_runner
+from dmtl.results.models.new_tasks import find_largest_population
+from dmtl.results.storage.files import read_config
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.mpi
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.mpi
 DYING_WRITER = """
 import contextlib, os, signal
 from dmtl.__main__ import main
-from dmtl.results._model import model_file
+from dmtl.results.models import model_file
 
 open_atomically = model_file.open_atomically
 
@@ -39,8 +39,8 @@ main()
 
 def run_as_if_large(*arguments):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dmtl.results._model.model_file.MAX_POPULATION_BYTES", 0)
-        patch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
+        patch.setattr("dmtl.results.models.model_file.MAX_POPULATION_BYTES", 0)
+        patch.setattr("dmtl.planner.methods.mixed_setup.MAX_SEPARATE_RANKS", 2)
         return dmtl(*arguments)
 
 
@@ -88,7 +88,7 @@ def plan_large_job(is_fault_tolerant, returns):
         patch.setenv("OMPI_MCA_mpi_ft_enable", str(is_fault_tolerant))
         collective = MpiCollective(MPI.COMM_WORLD)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
+        patch.setattr("dmtl.planner.methods.mixed_setup.MAX_SEPARATE_RANKS", 2)
         return plan_for_runner(load(settings), 0, collective).config.algorithm["flooding"]
 
 

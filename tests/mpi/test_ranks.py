@@ -11,7 +11,7 @@ import sys
 import numpy as np
 import pytest
 
-from dmtl.screens.compiled import LONG
+from dmtl.screens.common.compiled import LONG
 from tests.mpi.jobs import DATA
 from tests.support.waiting import TIMEOUT
 
@@ -39,7 +39,7 @@ CHILDREN = """
 import multiprocessing, os, subprocess, sys
 
 def is_rank(answers):
-    from dmtl.runtime.mpi.world import is_rank
+    from dmtl.mpi.world import is_rank
     answers.put(is_rank())
 
 def workers():

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dmtl.cli.main import cli
-from dmtl.results.checkpoints import Saved
+from dmtl.results.storage.checkpoints import Saved
 from tests.mpi.jobs import DATA, ENDLESS, check_as_if_never_stopped, events, send, shorten, wait_for_round
 from tests.support.runs import unpacked
 from tests.support.waiting import TIMEOUT, wait_until
@@ -27,7 +27,7 @@ EVERY_7 = ("--checkpoint-every", "7")
 OWN_HANDLER = """
 import signal
 from dmtl.__main__ import main
-from dmtl.runtime.mpi.launchers import detect_launcher
+from dmtl.mpi.launchers import detect_launcher
 
 if detect_launcher().rank == 3:
     signal.signal(signal.SIGUSR2, lambda *_: print("handled", flush=True))

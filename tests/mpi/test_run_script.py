@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import read_rank_logs
+from dmtl.results.storage.files import read_rank_logs
 from tests.support.pages import copy_run_script
 
 pytestmark = pytest.mark.mpi

@@ -15,7 +15,7 @@ import os, sys, time
 from pathlib import Path
 from dmtl.__main__ import main
 from dmtl.runtime.links import _clock
-from dmtl.runtime.mpi.backend import MpiBackend
+from dmtl.mpi.backend import MpiBackend
 
 woken = Path(sys.argv[-1]).with_name("woken")
 looks = []
@@ -44,7 +44,7 @@ COUNTING = """
 import json, sys
 from pathlib import Path
 from dmtl.__main__ import main
-from dmtl.runtime.mpi.backend import MpiBackend
+from dmtl.mpi.backend import MpiBackend
 
 leave = MpiBackend.exit
 

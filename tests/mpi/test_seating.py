@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.experiment.test_seating import NUMBERS, chain_of, make_table, write_chain
 from tests.mpi.jobs import events
+from tests.planner.test_seating import NUMBERS, chain_of, make_table, write_chain
 
 pytestmark = pytest.mark.mpi
 

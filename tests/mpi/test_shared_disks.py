@@ -28,8 +28,8 @@ import os, signal, sys
 from pathlib import Path
 from dmtl.__main__ import main
 from dmtl.cli import _closing
-from dmtl.runtime.mpi import notices, shutdown
-from dmtl.runtime.mpi.launchers import detect_launcher
+from dmtl.mpi import notices, shutdown
+from dmtl.mpi.launchers import detect_launcher
 from dmtl.runtime.run_files import RunFiles
 from tests.support.waiting import wait_until
 
@@ -65,7 +65,7 @@ import sys, time
 from pathlib import Path
 from dmtl.__main__ import main
 from dmtl.runtime import run_files
-from dmtl.runtime.mpi.launchers import detect_launcher
+from dmtl.mpi.launchers import detect_launcher
 
 claim_start = run_files.claim_start
 

@@ -5,10 +5,10 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from dmtl.algorithms._mixed_model.byzantine import FitRehearsal
-from dmtl.results.files import read_arrays
-from dmtl.runtime.mpi import collective
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.algorithms.auto.mixed_model.byzantine import FitRehearsal
+from dmtl.mpi import collective
+from dmtl.mpi.world import start_mpi
+from dmtl.results.storage.files import read_arrays
 from tests.support.commands import dmtl
 from tests.support.shortcuts import find_run_members
 

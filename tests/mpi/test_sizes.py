@@ -15,13 +15,13 @@ pytestmark += [pytest.mark.skipif(MEMORY < 12 * 2**30, reason="needs 12 GiB of m
 
 EDGE = """
 import sys, networkx as nx, numpy as np
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi.world import start_mpi
 comm = start_mpi()
 from dmtl.core.mailbox import Mailbox
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
-from dmtl.runtime.mpi.remote import Incoming, Outgoing
-from dmtl.runtime.mpi.requests import Connections
+from dmtl.mpi.remote import Incoming, Outgoing
+from dmtl.mpi.requests import Connections
 
 shape, graph = (1, 2**29 + 2), nx.path_graph(2)
 view = Topology(graph, metropolis(graph)).view(comm.rank, 0, False, ())

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import dmtl
-from dmtl.results.files import read_rank_logs
+from dmtl.results.storage.files import read_rank_logs
 from tests.api.test_complete_rows import confounded
 from tests.api.test_every_way import check_same
 from tests.mpi.jobs import events

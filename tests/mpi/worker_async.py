@@ -25,10 +25,10 @@ from dmtl.core.loop import run
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Outbox
+from dmtl.mpi.asynchronous import connect_async
+from dmtl.mpi.world import start_mpi
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
-from dmtl.runtime.mpi.asynchronous import connect_async
-from dmtl.runtime.mpi.world import start_mpi
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from tests.support.networks import network, quadratics

@@ -226,15 +226,15 @@ def be_honest(name: str, connect, rounds: int) -> None:
 
 def leave() -> None:
     """Without fault tolerance all finalise; with it a finalize might wait for ever."""
-    from dmtl.runtime.mpi.shutdown import exit_at_once, finalize
+    from dmtl.mpi.shutdown import exit_at_once, finalize
 
     clock.stop()
     exit_at_once(0) if FAULT_TOLERANT else finalize(0, LIMIT)
 
 
 def main() -> None:
-    from dmtl.runtime.mpi.sync import connect
-    from dmtl.runtime.mpi.world import start_mpi
+    from dmtl.mpi.sync import connect
+    from dmtl.mpi.world import start_mpi
 
     comm = start_mpi()
     clock.start(sys.argv[1], comm)

@@ -133,8 +133,8 @@ def be_byzantine(mode: str, d: int, way: str) -> None:
 
 
 def main() -> None:
-    from dmtl.runtime.mpi.asynchronous import connect_async
-    from dmtl.runtime.mpi.world import start_mpi
+    from dmtl.mpi.asynchronous import connect_async
+    from dmtl.mpi.world import start_mpi
 
     comm = start_mpi()
     folder, way, *networks = sys.argv[1:]

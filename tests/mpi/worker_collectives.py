@@ -21,12 +21,12 @@ from mpi4py import MPI
 
 from dmtl.core.errors import ConfigError, DivergedError, DmtlError, TransportError
 from dmtl.core.mailbox import Mailbox
-from dmtl.runtime.mpi import collective, requests
-from dmtl.runtime.mpi.handshake import compare_ranks, gather_rounds
-from dmtl.runtime.mpi.notices import Notice, Notices, Status
-from dmtl.runtime.mpi.requests import LONG_MESSAGE_BYTES, Connections, Discard, make_bounded_receive
-from dmtl.runtime.mpi.shutdown import agree_on_stop_round, find_majority_signal, wait_for_finish
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi import collective, requests
+from dmtl.mpi.handshake import compare_ranks, gather_rounds
+from dmtl.mpi.notices import Notice, Notices, Status
+from dmtl.mpi.requests import LONG_MESSAGE_BYTES, Connections, Discard, make_bounded_receive
+from dmtl.mpi.shutdown import agree_on_stop_round, find_majority_signal, wait_for_finish
+from dmtl.mpi.world import start_mpi
 
 unfinished: list[Any] = []
 """what MPI may still read from or write to"""

@@ -18,11 +18,11 @@ import numpy as np
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.core.loop import run
 from dmtl.core.task import Smooth
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
-from dmtl.runtime.mpi.notices import Notice, Notices, Status
-from dmtl.runtime.mpi.shutdown import exit_at_once, wait_for_finish
-from dmtl.runtime.mpi.sync import connect
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi.notices import Notice, Notices, Status
+from dmtl.mpi.shutdown import exit_at_once, wait_for_finish
+from dmtl.mpi.sync import connect
+from dmtl.mpi.world import start_mpi
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import network
 

@@ -16,12 +16,12 @@ import numpy as np
 
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.loop import run
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan, plan
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
-from dmtl.runtime.mpi.sync import connect
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi.sync import connect
+from dmtl.mpi.world import start_mpi
+from dmtl.planner.plan import Plan, plan
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 ROUNDS = 8
 BASE = {

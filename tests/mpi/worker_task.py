@@ -10,8 +10,8 @@ import networkx as nx
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.loop import run
 from dmtl.core.task import Smooth
-from dmtl.runtime.mpi.sync import connect
-from dmtl.runtime.mpi.world import start_mpi
+from dmtl.mpi.sync import connect
+from dmtl.mpi.world import start_mpi
 from tests.support.networks import network
 
 

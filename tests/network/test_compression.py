@@ -21,8 +21,6 @@ from dmtl.core.errors import CompatibilityError, ResultsError
 from dmtl.core.mailbox import list_silent_rows
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Attack, Mixed, Screen
-from dmtl.experiment.config import parse_config, select_result_settings
-from dmtl.experiment.plan import plan
 from dmtl.formats.host_files import HostFiles
 from dmtl.network.compressors.quantise import Quantise
 from dmtl.network.compressors.random_k import RandomK
@@ -30,9 +28,11 @@ from dmtl.network.compressors.rounded import BFloat16, Float32
 from dmtl.network.compressors.sparse_loco import SparseLoCo
 from dmtl.network.compressors.top_k import TopK
 from dmtl.network.weights import metropolis
-from dmtl.results.checkpoints import Checkpointer, Saved
+from dmtl.planner.plan import plan
+from dmtl.results.storage.checkpoints import Checkpointer, Saved
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
+from dmtl.settings.config import parse_config, select_result_settings
 from tests.results.test_checkpoints import bits, interrupted
 from tests.support.networks import GRAPHS, joint, network, quadratics
 from tests.support.runs import unpacked

@@ -14,11 +14,11 @@ from click.testing import CliRunner
 from dmtl.cli.main import cli
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Needs
-from dmtl.experiment.config import hash_config, parse_config, to_toml
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.planner.plan import plan
 from dmtl.runtime.local.simulated_async import simulate_async
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import hash_config, parse_config, to_toml
+from dmtl.settings.registry import find_component, list_component_names
 from tests.support.runs import final, unpacked
 
 DATA = ("--data", "synthetic:rows=20,features=4", "--ranks", "6", "--rounds", "30")

@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.stages.network import broadcast_links
 from dmtl.network.generators.given import GivenGraph
+from dmtl.planner.stages.network import broadcast_links
+from dmtl.settings.config import parse_config
 
 LINKS = [(0, 1), (1, 2), (2, 0)]
 

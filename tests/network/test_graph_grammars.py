@@ -5,8 +5,8 @@ import json
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.stages._seating import Seating
 from dmtl.network.generators.files import File
+from dmtl.planner.stages.seating import Seating
 from tests.network.test_graph_files import links
 
 PAJEK = '*Network test\n*Vertices 3\n1 "a" 0.1 0.2 ic Red\n2 b\n'

@@ -4,9 +4,9 @@ import networkx as nx
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.generators.files import File
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 
 
 @pytest.fixture

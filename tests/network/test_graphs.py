@@ -12,13 +12,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.specs import make_from_spec
 from dmtl.network.generators.cliques import Barbell, Dumbbell, Octopus, TwoCastles
 from dmtl.network.generators.common import check_connected
 from dmtl.network.generators.drawn import BarabasiAlbert, ErdosRenyi, RandomRegular, SmallWorld
 from dmtl.network.generators.files import READERS, File, find_bundled_graphs, read_bundled_sources
 from dmtl.network.generators.lattices import Complete, Exponential, Grid, Hypercube, Path, Ring, Star, Torus
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import make_from_spec
 
 ANY_SIZE = [Ring(), Path(), Star(), Complete(), Grid(), Torus(), Exponential(), ErdosRenyi(1.0)]
 DRAWN = [ErdosRenyi(0.4), RandomRegular(4), SmallWorld(4, 0.3), BarabasiAlbert(2)]

@@ -12,12 +12,12 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.network.generators.common import RuleGraph
 from dmtl.network.topology import Topology
 from dmtl.network.weights import as_text, compute_eccentricity, to_links, uniform
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import find_component, list_component_names
 
 RULES = [name for name in list_component_names("topology") if issubclass(find_component("topology", name), RuleGraph)]
 
@@ -66,7 +66,7 @@ def test_a_rank_on_a_ring_loads_neither_networkx_nor_scipy():
     """Each would read hundreds of files, and a thousand ranks read them from one file system."""
     code = """
 import sys
-from dmtl.experiment.config import parse_config
+from dmtl.settings.config import parse_config
 from dmtl.cli import start
 start.plan_for_runner(parse_config({"data": "synthetic", "algorithm": "gradient-tracking"}), 4).node(1)
 print(sorted({"networkx", "scipy", "rich", "pandas", "torch"} & set(sys.modules)))

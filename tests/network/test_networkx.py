@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.generators import Networkx
+from dmtl.settings.specs import make_from_spec, parse_spec
 from dmtl.study.grid import parse_over
 from tests.releases.store import models
 from tests.support import commands

@@ -10,13 +10,13 @@ import pytest
 
 from dmtl.algorithms.consensus import roots
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network import spectrum, topology
 from dmtl.network.generators.changing import Epidemic, Pull
 from dmtl.network.spectrum import Laplacian
 from dmtl.network.topology import Topology, compute_topology_facts
 from dmtl.network.weights import metropolis, to_links, uniform
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 from tests.support.shortcuts import make_graph_info
 
 GRAPHS = {

@@ -14,10 +14,6 @@ from hypothesis import strategies as st
 from dmtl.api.simulate import simulate
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import NETWORK, Purpose, make_rng
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find_component
-from dmtl.experiment.specs import describe_as_spec
 from dmtl.network.generators.changing import BaseK
 from dmtl.network.generators.lattices import Complete, Exponential, Path, Ring
 from dmtl.network.time_varying.activation import Activation
@@ -26,6 +22,10 @@ from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.time_varying.file import File
 from dmtl.network.time_varying.matching import Matching
 from dmtl.network.time_varying.one_peer_exponential import OnePeerExponential
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import find_component
+from dmtl.settings.specs import describe_as_spec
 from tests.support.changing_graphs import links_of
 from tests.support.networks import quadratics
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment.registry import BUILTIN
+from dmtl.settings.registry import BUILTIN
 from dmtl.study.leaderboard import add_board_settings
 
 RATE = 0.25

@@ -10,9 +10,9 @@ import pytest
 import dmtl
 from dmtl.core._donation import donate_rows
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.specs import make_screen, parse_screen_chain
 from dmtl.network.topology import Topology
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.settings.specs import make_screen, parse_screen_chain
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 nn = torch.nn

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._median_pull.probe import BLOCK_LENGTH, split_into_blocks
+from dmtl.algorithms.auto.median_pull.probe import BLOCK_LENGTH, split_into_blocks
 from dmtl.core.errors import ConfigError
 from dmtl.peer._exchange.channels import split_into_chunks
 from tests.support.commands import dmtl as command

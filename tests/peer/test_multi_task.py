@@ -6,7 +6,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 from tests.peer.test_own_loop import regression, tasks_of_loop
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")

@@ -12,8 +12,8 @@ from dmtl.algorithms import FedAvgGossip
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.data import Dataset, Samples
 from dmtl.peer._tensors.arrays import flatten_model
-from dmtl.results.files import read_events, read_rank_logs
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.networks import network, quadratics

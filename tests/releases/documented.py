@@ -20,7 +20,7 @@ from pathlib import Path
 import dmtl
 from dmtl.cli._docstrings import read_page
 from dmtl.cli.main import cli
-from dmtl.experiment.registry import find_component, get_import_path, list_component_kinds, list_component_names
+from dmtl.settings.registry import find_component, get_import_path, list_component_kinds, list_component_names
 
 ROOT = Path(__file__).parents[2]
 FILE = Path(__file__).with_suffix(".json")

@@ -4,7 +4,7 @@ import json
 import tarfile
 import tomllib
 
-from dmtl.experiment._hashes import hash_stored_run
+from dmtl.planner.common.hashes import hash_stored_run
 from tests.releases.store import STORED
 
 

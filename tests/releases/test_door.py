@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 
 import dmtl as package
-from dmtl.experiment.config import is_stated, parse_config
-from dmtl.experiment.registry import find_component
 from dmtl.formats.migration import migrate_settings
 from dmtl.formats.releases import name_release
 from dmtl.formats.table import FORMAT
-from dmtl.results import checkpoints
-from dmtl.results.files import read_settings
+from dmtl.results.storage import checkpoints
+from dmtl.results.storage.files import read_settings
+from dmtl.settings.config import is_stated, parse_config
+from dmtl.settings.registry import find_component
 from tests.releases.store import DRAWN, STEP, STORED, _crashed, models
 from tests.support.archives import unpack
 from tests.support.commands import dmtl

@@ -17,11 +17,11 @@ import pytest
 
 import dmtl as package
 from dmtl.data.synthetic import Synthetic
-from dmtl.experiment.config import Config, hash_config, parse_config, to_toml
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import make_from_spec
 from dmtl.formats.settings import detect_format
 from dmtl.formats.table import FORMAT, RETIRED, SETTINGS
+from dmtl.settings.config import Config, hash_config, parse_config, to_toml
+from dmtl.settings.registry import BUILTIN
+from dmtl.settings.specs import make_from_spec
 from tests.releases.store import (
     CLIPPED_RUNS,
     FITS,

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 import dmtl as package
-from dmtl.experiment.config import to_toml
 from dmtl.formats.table import FORMAT
+from dmtl.settings.config import to_toml
 from tests.releases.store import DRAWN, STUDY, own_loop
 from tests.support.commands import dmtl
 
@@ -48,20 +48,20 @@ def test_each_file_of_a_run_has_the_number():
 @pytest.mark.parametrize(
     ("writer", "words"),
     [
-        ("experiment.config", "run --config run/config.toml"),
-        ("experiment.config", "run --resume run"),
-        ("experiment.config", "report run"),
-        ("experiment.config", "watch --once run"),
+        ("settings.config", "run --config run/config.toml"),
+        ("settings.config", "run --resume run"),
+        ("settings.config", "report run"),
+        ("settings.config", "watch --once run"),
         ("results.recorder", "report run"),
         ("results.recorder", "watch --once run"),
-        ("results.checkpoints", "run --resume run --rounds 4"),
-        ("results._model.model_file", "export run --out model.onnx"),
+        ("results.storage.checkpoints", "run --resume run --rounds 4"),
+        ("results.models.model_file", "export run --out model.onnx"),
     ],
 )
 def test_a_newer_file_of_a_run_is_refused(monkeypatch, writer, words):
     with monkeypatch.context() as later:
-        if writer == "experiment.config":
-            later.setattr("dmtl.results.folder.to_toml", lambda config: to_toml(config).replace(*NEWER_LINE, 1))
+        if writer == "settings.config":
+            later.setattr("dmtl.results.storage.folder.to_toml", lambda config: to_toml(config).replace(*NEWER_LINE, 1))
         else:
             later.setattr(f"dmtl.{writer}.FORMAT", FORMAT + 1)
         assert dmtl(*RUN).code == 0
@@ -85,7 +85,7 @@ def test_a_newer_study_is_refused():
 
 def test_a_newer_pickle_is_refused(monkeypatch):
     assert dmtl(*RUN).code == 0
-    monkeypatch.setattr("dmtl.results._model.trained.FORMAT", FORMAT + 1)
+    monkeypatch.setattr("dmtl.results.models.trained.FORMAT", FORMAT + 1)
     with pytest.raises(package.ResultsError, match=REFUSAL):
         pickle.loads(pickle.dumps(package.load("run")))
 

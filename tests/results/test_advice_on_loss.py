@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 import dmtl
-from dmtl.experiment.registry import BUILTIN
-from dmtl.results._advice import advise_if_worse_than_alone, advise_on_neural_network
+from dmtl.results.verdict.advice import advise_if_worse_than_alone, advise_on_neural_network
+from dmtl.settings.registry import BUILTIN
 from tests.support import commands
 
 STORED = {"algorithm": {"name": "laplacian"}, "task": {"name": "logistic"}, "personalise": True}

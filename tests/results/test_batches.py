@@ -9,9 +9,9 @@ import pytest
 from safetensors.numpy import load
 
 from dmtl.formats.host_files import HostFiles
-from dmtl.results._model.model_file import pack_tensors
-from dmtl.results.checkpoints import pack_npz
-from dmtl.results.files import read_arrays
+from dmtl.results.models.model_file import pack_tensors
+from dmtl.results.storage.checkpoints import pack_npz
+from dmtl.results.storage.files import read_arrays
 from tests.support.shortcuts import find_run_members
 
 

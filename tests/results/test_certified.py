@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._mixed import classical
+from dmtl.stats.mixed import classical
 from tests.support import commands
 
 pandas = pytest.importorskip("pandas")

@@ -14,11 +14,9 @@ from hypothesis import strategies as st
 from dmtl.core.errors import ResultsError
 from dmtl.core.loop import Stop
 from dmtl.core.types import Attack, Mixed, Screen
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_from_spec
 from dmtl.formats.host_files import HostFiles
-from dmtl.results.checkpoints import (
+from dmtl.planner.plan import plan
+from dmtl.results.storage.checkpoints import (
     Checkpointer,
     Saved,
     choose_resume_round,
@@ -29,6 +27,8 @@ from dmtl.results.checkpoints import (
     unflatten_from_arrays,
 )
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import make_from_spec
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.shortcuts import find_run_members
 

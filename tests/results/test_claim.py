@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dmtl.core.errors import ResultsError
-from dmtl.results.claim import check_claim, check_successor, claim_start, find_last_start_number
+from dmtl.results.storage.claim import check_claim, check_successor, claim_start, find_last_start_number
 
 RANKS = 3
 

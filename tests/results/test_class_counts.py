@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results._ranking import count_test_classes
+from dmtl.results.scores.ranking import count_test_classes
 
 
 def test_a_cnn_has_the_classes_of_a_linear_classifier(tmp_path):

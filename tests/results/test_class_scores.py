@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results._model.class_scores import pool_calibration, score_classes
+from dmtl.results.scores.class_scores import pool_calibration, score_classes
 from tests.support import commands
 
 metrics = pytest.importorskip("sklearn.metrics", reason="the oracle is the optional package scikit-learn")

@@ -14,7 +14,7 @@ from scipy.sparse import csr_array
 import dmtl
 from dmtl.data.poison import reverse_counts
 from dmtl.data.pool import Dataset, RowValues
-from dmtl.experiment.saved_models import fill_model_defaults
+from dmtl.planner.common.saved_models import fill_model_defaults
 from dmtl.tasks._count_limit import find_limit
 from dmtl.tasks._poisson import Poisson
 from tests.support.commands import dmtl as run_command

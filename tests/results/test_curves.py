@@ -10,12 +10,12 @@ import dmtl
 from dmtl.core._inference import Flag
 from dmtl.core.errors import ResultsError
 from dmtl.data._dictionary import GRID
-from dmtl.experiment.saved_models import unpack_model
-from dmtl.results._model.adapt import write_adapted_models
-from dmtl.results._model.curves import name_mapped_features
-from dmtl.results._model.evaluate import compute_outputs, prepare_model_inputs
-from dmtl.results._model.fit_record import FitRecord
-from dmtl.results._model.summarise import summarise_models
+from dmtl.planner.common.saved_models import unpack_model
+from dmtl.results.models.adapt import write_adapted_models
+from dmtl.results.models.curves import name_mapped_features
+from dmtl.results.models.evaluate import compute_outputs, prepare_model_inputs
+from dmtl.results.models.fit_record import FitRecord
+from dmtl.results.models.summarise import summarise_models
 from tests.support.commands import dmtl as command
 from tests.support.shortcuts import find_run_members
 

@@ -12,8 +12,8 @@ import pytest
 
 from dmtl import Attack, Config, fit, load, plan, simulate
 from dmtl.attacks.silent import Silent
-from dmtl.results._defence import read_defence
-from dmtl.results._defence_table import Defence, RankWeight
+from dmtl.results.scores.defence_table import Defence, RankWeight
+from dmtl.results.verdict.defence import read_defence
 from tests.support.commands import dmtl
 
 COMMON = ["--data", "synthetic:rows=30,features=3", "--topology", "complete", "--ranks", "8", "--byzantine", "2,"]

@@ -11,7 +11,7 @@ import pytest
 from dmtl.formats import host_files
 from dmtl.formats.durable import make_folder
 from dmtl.formats.host_files import HostFiles
-from dmtl.results.folder import open_atomically
+from dmtl.results.storage.folder import open_atomically
 from tests.support.shortcuts import find_run_members
 
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dmtl.algorithms._median_pull.record import Obstacle
-from dmtl.results._closing import list_closing_lines
-from dmtl.results._defence_table import Defence
-from dmtl.results._following import describe_following
-from dmtl.results.ending import Ending
-from dmtl.results.report.formatting import format_number
+from dmtl.algorithms.auto.median_pull.record import Obstacle
+from dmtl.results.scores.defence_table import Defence
+from dmtl.results.scores.following import describe_following
+from dmtl.results.scores.formatting import format_number
+from dmtl.results.verdict.closing import list_closing_lines
+from dmtl.results.verdict.ending import Ending
 from tests.support.commands import dmtl
 
 DATA = ("--data", "synthetic:rows=40", "--ranks", "6", "--rounds", "20")

@@ -3,7 +3,7 @@
 import pytest
 
 import dmtl
-from dmtl.results.ending import judge_losses
+from dmtl.results.verdict.ending import judge_losses
 from tests.support import commands
 
 

@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 
 from dmtl.formats._run_files import choose_files
-from dmtl.results._sites import find_end_event
-from dmtl.results.ending import _read_first_evaluations, _read_last_evaluations
-from dmtl.results.files import Log, parse_event, read_rank_logs
+from dmtl.results.storage.files import Log, parse_event, read_rank_logs
+from dmtl.results.storage.sites import find_end_event
+from dmtl.results.verdict.ending import _read_first_evaluations, _read_last_evaluations
 
 
 def test_the_order_of_fields_and_the_spaces_between_them_do_not_matter(tmp_path):

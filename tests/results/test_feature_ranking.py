@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results._model.contrasts import build_effect_contrasts, compute_effects
+from dmtl.results.models.contrasts import build_effect_contrasts, compute_effects
 from tests.support.commands import dmtl as command
 
 pd = pytest.importorskip("pandas")

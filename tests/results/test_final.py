@@ -6,11 +6,11 @@ from io import BytesIO
 
 import numpy as np
 
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.saved_models import unpack_model
+from dmtl.planner.common.saved_models import unpack_model
+from dmtl.planner.plan import plan
 from dmtl.results.final import pack_final_files
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 RANKS = 12
 LABELS = ['a "b"', "größe\\", "two words", *(f"site {'x' * length}" for length in range(1, RANKS - 2))]

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from dmtl.results._defence_table import Influence
-from dmtl.results._harm import assess_harm
+from dmtl.results.scores.defence_table import Influence
+from dmtl.results.verdict.harm import assess_harm
 from dmtl.runtime._influence import _estimate_uncertainty
 
 

@@ -16,9 +16,9 @@ import pytest
 
 from dmtl import MultiTaskRegressor, load
 from dmtl.formats import host_files
-from dmtl.results.ending import read_ending
-from dmtl.results.files import read_first_start
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.files import read_first_start
+from dmtl.results.verdict.ending import read_ending
 from dmtl.runtime import run_files
 from tests.support.commands import dmtl
 from tests.support.shortcuts import read_rank_states

@@ -8,9 +8,9 @@ import pytest
 from scipy.special import expit, log_softmax
 
 import dmtl
-from dmtl.experiment._stored_inference import OwnPosterior
-from dmtl.experiment.saved_models import Facts, Model
-from dmtl.results._model.intervals import _compute_count_bounds, compute_posterior_bounds
+from dmtl.planner.common.saved_models import Facts, Model
+from dmtl.planner.common.stored_inference import OwnPosterior
+from dmtl.results.models.intervals import _compute_count_bounds, compute_posterior_bounds
 from tests.support.commands import dmtl as command
 from tests.support.sites import draw_sites
 

@@ -10,9 +10,9 @@ import pytest
 from dmtl import fit, plan
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
-from dmtl.experiment._alone import score_baseline
-from dmtl.experiment.config import parse_config
-from dmtl.results.report.formatting import format_number
+from dmtl.planner.methods.alone import score_baseline
+from dmtl.results.scores.formatting import format_number
+from dmtl.settings.config import parse_config
 from dmtl.study._references import make_baseline_config
 from dmtl.study.runs import run_once
 from tests.support.commands import dmtl
@@ -75,8 +75,8 @@ def test_the_baseline_learns_from_rows_that_a_run_holds_out():
 
 
 def test_a_sample_of_ranks_is_the_same_in_any_process_and_is_named(monkeypatch):
-    monkeypatch.setattr("dmtl.experiment._alone._SAMPLED_RANKS", 4)
-    monkeypatch.setattr("dmtl.experiment._alone._MAX_GRAM_ENTRIES", 0)
+    monkeypatch.setattr("dmtl.planner.methods.alone._SAMPLED_RANKS", 4)
+    monkeypatch.setattr("dmtl.planner.methods.alone._MAX_GRAM_ENTRIES", 0)
     assert record(STATES) == record(STATES, range(3)) | record(STATES, range(3, 10))
     said = dmtl("run", "--ranks", "10", "--rounds", "5", "--out", "run").stderr
     assert "on 4 of these ranks, where this run has" in said

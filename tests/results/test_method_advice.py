@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results._advice import advise_if_worse_than_alone
-from dmtl.results._method_advice import advise_on_clusters, advise_on_disagreement, advise_on_overfitting
+from dmtl.results.verdict.advice import advise_if_worse_than_alone
+from dmtl.results.verdict.method_advice import advise_on_clusters, advise_on_disagreement, advise_on_overfitting
 from tests.support import commands
 from tests.support.networks import quadratics
 

@@ -11,14 +11,14 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.results._sites import name_unwritten_marker
-from dmtl.results.report import metrics
-from dmtl.results.report.formatting import describe_held_out_rows
-from dmtl.results.report.metrics import summarise_run
-from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import RunReport
+from dmtl.planner.plan import plan
+from dmtl.results.scores.formatting import describe_held_out_rows
+from dmtl.results.scores.reader import read_run
+from dmtl.results.scores.summary import RunReport
+from dmtl.results.storage.sites import name_unwritten_marker
+from dmtl.results.verdict import metrics
+from dmtl.results.verdict.metrics import summarise_run
+from dmtl.settings.config import parse_config
 from tests.support.runs import attacked_run, baseline_run, end, evaluation, start, write_config, write_rank
 from tests.support.shortcuts import read_rank_states
 

@@ -14,8 +14,8 @@ import pandas as pd
 import pytest
 
 import dmtl as package
-from dmtl import places
-from dmtl.experiment._stored_code import is_own_code
+from dmtl.inputs import places
+from dmtl.settings.stored_code import is_own_code
 from tests.contracts.test_received_runs import forge_models
 from tests.support.commands import dmtl
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._inputs.text import escape_csv_cell, escape_latex, escape_markdown, normalise_name
+from dmtl.inputs.text import escape_csv_cell, escape_latex, escape_markdown, normalise_name
 from tests.support.commands import dmtl as command
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")

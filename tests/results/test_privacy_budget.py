@@ -12,7 +12,7 @@ import pytest
 import dmtl
 from dmtl.data._images.sites import SiteImages
 from dmtl.data.collective import OwnRanks
-from dmtl.experiment._privacy_budget import describe_budget
+from dmtl.planner.common.privacy_budget import describe_budget
 from dmtl.screens.median import Median
 from tests.contracts.test_privacy import Mirror
 from tests.support import commands

@@ -17,7 +17,7 @@ import pytest
 
 from dmtl.cli import report as command
 from dmtl.results.report import page as pages
-from dmtl.results.report.formatting import abbreviate_spec, compute_error_quartiles, format_number
+from dmtl.results.scores.formatting import abbreviate_spec, compute_error_quartiles, format_number
 from tests.support.commands import Done, dmtl
 from tests.support.runs import summary_of, unpacked
 

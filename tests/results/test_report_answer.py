@@ -10,8 +10,8 @@ import pytest
 
 from dmtl.cli.report import print_report
 from dmtl.results.report.answer import describe_findings
-from dmtl.results.report.formatting import MANY_RUNS
-from dmtl.results.report.summary import Outcome
+from dmtl.results.scores.formatting import MANY_RUNS
+from dmtl.results.scores.summary import Outcome
 from tests.support.commands import dmtl
 from tests.support.runs import summary_of
 

@@ -9,13 +9,13 @@ import pytest
 from msgspec.structs import replace as changed
 
 from dmtl.core.errors import ResultsError
-from dmtl.results._model.flagged import describe_flagged
-from dmtl.results._model.summary import Between, Certified, FitSummary, PopulationEffect, TaskSummary
+from dmtl.results.models.flagged import describe_flagged
+from dmtl.results.models.summary import Between, Certified, FitSummary, PopulationEffect, TaskSummary
 from dmtl.results.report._forest import forest_plot
 from dmtl.results.report._score_figures import plot_gains
 from dmtl.results.report.answer import describe_findings
-from dmtl.results.report.formatting import format_number
-from dmtl.results.report.summary import Classes, Outcome, judge_gain
+from dmtl.results.scores.formatting import format_number
+from dmtl.results.scores.summary import Classes, Outcome, judge_gain
 from tests.support.commands import dmtl
 from tests.support.runs import summary_of
 

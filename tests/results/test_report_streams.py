@@ -15,14 +15,14 @@ import tomli_w
 from scipy.optimize import linprog, minimize
 
 from dmtl.cli.start import start_run
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.results._streams import describe_forgetting
-from dmtl.results.report.hindsight import compute_hindsight_losses, compute_minimum_loss, count_stream_rows
-from dmtl.results.report.metrics import compare_runs, summarise_run
-from dmtl.results.report.reader import read_run
-from dmtl.results.report.stream import summarise_stream
-from dmtl.results.report.summary import Online, Spread
+from dmtl.planner.plan import plan
+from dmtl.results.scores.hindsight import compute_hindsight_losses, compute_minimum_loss, count_stream_rows
+from dmtl.results.scores.reader import read_run
+from dmtl.results.scores.stream import summarise_stream
+from dmtl.results.scores.streams import describe_forgetting
+from dmtl.results.scores.summary import Online, Spread
+from dmtl.results.verdict.metrics import compare_runs, summarise_run
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl
 from tests.support.runs import attacked_run, end, evaluation, neighbours, summary_of, unpacked, write_rank
 from tests.support.runs import start as first_event

@@ -12,12 +12,12 @@ import numpy as np
 import pytest
 
 from dmtl.results.report.grid import NO_ATTACK, Grid, build_grid
-from dmtl.results.report.message_status import list_status_shares
-from dmtl.results.report.metrics import summarise_run
-from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import RunReport, StatusCounts
 from dmtl.results.report.trust_history import MAX_ROWS, LinkHistory, collect_trust_histories
 from dmtl.results.report.trust_matrices import order_ranks, plot_trust_matrices, select_trust_matrices
+from dmtl.results.scores.message_status import list_status_shares
+from dmtl.results.scores.reader import read_run
+from dmtl.results.scores.summary import RunReport, StatusCounts
+from dmtl.results.verdict.metrics import summarise_run
 from tests.support.commands import dmtl
 from tests.support.runs import (
     ATTACK,

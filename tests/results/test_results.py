@@ -13,8 +13,8 @@ import numpy as np
 import pytest
 
 from dmtl.formats.host_files import HostFiles, get_host_prefix
-from dmtl.results.files import read_events, read_rank_logs
-from dmtl.results.folder import EventLog
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.storage.folder import EventLog
 from tests.support.commands import dmtl
 from tests.support.shortcuts import find_run_members
 

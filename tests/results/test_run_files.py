@@ -17,10 +17,10 @@ from dmtl import join, load, spawn
 from dmtl.formats import host_files
 from dmtl.formats._run_files import choose_files, compute_start_key
 from dmtl.formats.host_files import HostFiles, Stamp
-from dmtl.results._resumed_loops import append_continuations
-from dmtl.results.ending import _read_last_evaluations
-from dmtl.results.files import read_events, read_rank_logs
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.storage.resumed_loops import append_continuations
+from dmtl.results.verdict.ending import _read_last_evaluations
 from dmtl.runtime import run_files
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal

@@ -1,7 +1,7 @@
 """Runs are scored on the same tasks, even where these have other ranks."""
 
-from dmtl.results.report.metrics import score_same_ranks
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.metrics import score_same_ranks
 from tests.support.runs import end, evaluation, start, write_config, write_rank
 
 

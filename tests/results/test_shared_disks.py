@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dmtl.formats import host_files
-from dmtl.results.ending import read_ending
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.verdict.ending import read_ending
 from dmtl.runtime.backend import Backend
 from dmtl.runtime.run_files import RunFiles
 from tests.support.commands import dmtl

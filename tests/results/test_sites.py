@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dmtl.results._sites import Site, describe_sites, find_gaps
+from dmtl.results.storage.sites import Site, describe_sites, find_gaps
 
 RING = {0: [3, 1], 1: [0, 2], 2: [1, 3], 3: [2, 0]}
 

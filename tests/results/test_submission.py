@@ -45,7 +45,7 @@ def test_a_job_resumes_its_own_run_although_its_settings_changed_in_the_queue(su
 @pytest.mark.parametrize("relay", ["ranks", "processes"])
 def test_a_repeated_command_finds_its_job_whichever_relay_that_has(relay, out, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("dmtl.experiment._auto.mixed_setup.MAX_SEPARATE_RANKS", 2)
+    monkeypatch.setattr("dmtl.planner.methods.mixed_setup.MAX_SEPARATE_RANKS", 2)
     run = ("run", "--data", "synthetic:rows=9,features=2", "--ranks", "4", *out)
     assert dmtl(*run, "-q", "--algorithm", f"mixed-model:flooding={relay}").code == 0
     folder = next(tmp_path.rglob("config.toml")).parent.relative_to(tmp_path)

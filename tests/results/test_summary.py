@@ -7,12 +7,12 @@ from safetensors.numpy import load as load_arrays
 from safetensors.numpy import save
 
 import dmtl
-from dmtl.algorithms._mixed_model import session
+from dmtl.algorithms.auto.mixed_model import session
 from dmtl.core._inference import Flag, Inference
-from dmtl.experiment._stored_inference import OwnPosterior, compress_posterior, pack_posterior, read_posterior
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.saved_models import read_models, unpack_model
-from dmtl.results._model.model_file import pack_predictors
+from dmtl.planner.common.saved_models import read_models, unpack_model
+from dmtl.planner.common.stored_inference import OwnPosterior, compress_posterior, pack_posterior, read_posterior
+from dmtl.results.models.model_file import pack_predictors
+from dmtl.settings.config import parse_config
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dmtl.results.timeline import describe_time_shares
+from dmtl.results.storage.timeline import describe_time_shares
 
 
 @pytest.mark.parametrize(

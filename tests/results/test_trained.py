@@ -7,7 +7,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError, ResultsError
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
 from tests.support.commands import dmtl as command
 from tests.support.runs import unpacked
 

@@ -6,10 +6,10 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from dmtl.results._defence_table import Influence
-from dmtl.results._harm import assess_harm
-from dmtl.results.report.formatting import format_number
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.defence_table import Influence
+from dmtl.results.scores.formatting import format_number
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.harm import assess_harm
 from tests.support.commands import dmtl
 
 

@@ -7,8 +7,8 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl.results._defence import read_defence
-from dmtl.results.files import read_config
+from dmtl.results.storage.files import read_config
+from dmtl.results.verdict.defence import read_defence
 from tests.support import commands
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")

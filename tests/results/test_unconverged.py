@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from dmtl import simulate
-from dmtl.experiment.termination import MIN_FIXED_ROUNDS, find_trend, measure_change
-from dmtl.results.report.reader import read_run
+from dmtl.planner.common.termination import MIN_FIXED_ROUNDS, find_trend, measure_change
+from dmtl.results.scores.reader import read_run
 from tests.algorithms.test_default_steps import least_squares
 from tests.support.commands import dmtl
 

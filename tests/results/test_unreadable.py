@@ -16,12 +16,12 @@ from dmtl.core.errors import ResultsError
 from dmtl.formats import _reading
 from dmtl.formats._archives import Place
 from dmtl.formats._run_files import choose_files
-from dmtl.results._model.flagged import read_model_summary
-from dmtl.results._sites import list_site_warnings
-from dmtl.results.checkpoints import Saved
-from dmtl.results.ending import _find_baselines
-from dmtl.results.files import read_settings
-from dmtl.results.report.reader import read_run
+from dmtl.results.models.flagged import read_model_summary
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.checkpoints import Saved
+from dmtl.results.storage.files import read_settings
+from dmtl.results.storage.sites import list_site_warnings
+from dmtl.results.verdict.ending import _find_baselines
 
 
 def command(*arguments):

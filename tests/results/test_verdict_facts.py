@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
 from dmtl.core.types import Needs
-from dmtl.experiment.registry import find_component, list_component_names
-from dmtl.results._defence_table import Influence, RankWeight
-from dmtl.results._verdict import Threat, judge_attack
-from dmtl.results.report.formatting import format_number
+from dmtl.inputs.kinds import BEYOND_GUARANTEE, find_kind
+from dmtl.results.scores.defence_table import Influence, RankWeight
+from dmtl.results.scores.formatting import format_number
+from dmtl.results.verdict.verdict import Threat, judge_attack
+from dmtl.settings.registry import find_component, list_component_names
 from tests.runtime.test_screen_watch import Pull, State
 from tests.support import commands
 

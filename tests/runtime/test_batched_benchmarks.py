@@ -10,11 +10,11 @@ import pytest
 from dmtl import Attack
 from dmtl.algorithms import Diffusion
 from dmtl.core.node import Node
-from dmtl.experiment._batching import collect_fallbacks
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import find_component, list_component_names
+from dmtl.planner.common.batching import collect_fallbacks
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import find_component, list_component_names
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as command
 from tests.support.networks import network

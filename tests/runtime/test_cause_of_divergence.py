@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results.report.metrics import describe_loss_rise
+from dmtl.results.verdict.metrics import describe_loss_rise
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 RUN = {"data": "synthetic:rows=20,features=3", "ranks": 6, "algorithm": "diffusion:step_size=0.1", "rounds": 300}

@@ -14,9 +14,8 @@ import pytest
 
 from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import Mailbox
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.topology import Topology
+from dmtl.planner.plan import plan
 from dmtl.runtime.links import _cipher
 from dmtl.runtime.links._cipher import Cipher, compute_encrypted_length
 from dmtl.runtime.links._connector import Connector
@@ -25,6 +24,7 @@ from dmtl.runtime.links.contacts import AddressBook, listen
 from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.links.link import FORGED, Link
 from dmtl.runtime.tcp.meeting import connect_all_neighbours, connect_running_neighbours
+from dmtl.settings.config import parse_config
 
 KEY = b"the key of the edge from 0 to 1."
 MODELS = [model.tobytes() for model in np.random.default_rng(0).standard_normal((3, 40))]

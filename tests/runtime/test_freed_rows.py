@@ -11,7 +11,7 @@ import dmtl
 from dmtl.core.task import Task
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.tables.table import Table
-from dmtl.experiment._alone import score_baseline
+from dmtl.planner.methods.alone import score_baseline
 from dmtl.runtime.runner import Runner
 
 pytestmark = pytest.mark.filterwarnings("ignore")

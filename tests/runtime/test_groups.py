@@ -9,14 +9,14 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.placement import place_by_costs, place_by_rows
-from dmtl.experiment.plan import plan
 from dmtl.network.weights import to_links
+from dmtl.planner.common.placement import place_by_costs, place_by_rows
+from dmtl.planner.plan import plan
 from dmtl.runtime._node_batches import form_batches
 from dmtl.runtime.groups import Group, place_ranks
 from dmtl.runtime.local.forked import Fork, SharedExchange, run_in_processes
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal
 

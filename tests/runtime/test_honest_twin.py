@@ -5,7 +5,7 @@ import pytest
 from dmtl import Config, load
 from dmtl.core.errors import ConfigError
 from dmtl.formats.table import FORMAT
-from dmtl.results._defence import read_defence
+from dmtl.results.verdict.defence import read_defence
 from tests.mpi.jobs import events
 from tests.support.commands import dmtl
 

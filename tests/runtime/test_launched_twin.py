@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results._defence import read_defence
+from dmtl.results.verdict.defence import read_defence
 from tests.mpi.jobs import events, send, wait_for_round
 from tests.runtime.test_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl

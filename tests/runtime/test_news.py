@@ -11,8 +11,8 @@ import pytest
 
 import dmtl
 from dmtl.core.types import Outbox
-from dmtl.experiment.plan import plan_for_runner
 from dmtl.network.conditions import Conditions
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.links._news import MAX_STEPS, News
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.runner import Runner
@@ -161,7 +161,7 @@ def test_the_first_step_reads_the_first_message_of_each_neighbour(jitter):
 def read_after_three_messages(network, seconds):
     from mpi4py import MPI
 
-    from dmtl.runtime.mpi.asynchronous import Waiting, connect_async
+    from dmtl.mpi.asynchronous import Waiting, connect_async
 
     def delay(source, count):
         return 0.0 if count else seconds

@@ -16,14 +16,14 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core.errors import ConfigError, DivergedError
-from dmtl.experiment.config import parse_config, to_toml
-from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_from_spec, parse_spec
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.planner.plan import plan
+from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.runtime import _node_batches as node_batches
 from dmtl.runtime import _similar_nodes as similar_nodes
 from dmtl.runtime import simulated
 from dmtl.screens import Median
+from dmtl.settings.config import parse_config, to_toml
+from dmtl.settings.specs import make_from_spec, parse_spec
 from tests.support.commands import dmtl as command
 from tests.support.networks import network, quadratics
 from tests.support.node_batches import bits, compare, lattice, linear_tasks

@@ -12,13 +12,13 @@ import pytest
 
 from dmtl.cli.study import count_workers
 from dmtl.core.errors import TransportError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.mpi.local_job import share_cores
+from dmtl.mpi.world import _relocate_segments
+from dmtl.planner.plan import plan
 from dmtl.runtime import _resources
 from dmtl.runtime.groups import place_ranks
 from dmtl.runtime.local import forked
-from dmtl.runtime.mpi.local_job import share_cores
-from dmtl.runtime.mpi.world import _relocate_segments
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.results._defence import read_defence
+from dmtl.results.verdict.defence import read_defence
 from tests.algorithms.test_bounded_duals import TASKS, Trusting
 from tests.support.commands import dmtl as command
 

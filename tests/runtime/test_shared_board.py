@@ -11,9 +11,9 @@ import pytest
 import dmtl
 from dmtl.cli._costs import LIBRARY_BYTES, describe_simulation_memory, measure_all_ranks
 from dmtl.core import mailbox
-from dmtl.experiment.config import parse_config
 from dmtl.runtime import simulated
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
 from tests.runtime.test_twin import read_influences
 from tests.support.commands import dmtl as run_command
 from tests.support.node_batches import bits

@@ -32,8 +32,8 @@ def hold_until_named(monkeypatch, module_name, function_name, read_output):
 
 
 def test_local_fits_the_search_the_population_and_the_twin_show_their_progress(monkeypatch, tmp_path):
-    hold_until_named(monkeypatch, "dmtl._mixed.own_task", "Alone", lambda: sys.stderr.getvalue())
-    hold_until_named(monkeypatch, "dmtl._mixed.population", "compute_hat_blocks", lambda: sys.stderr.getvalue())
+    hold_until_named(monkeypatch, "dmtl.stats.mixed.own_task", "Alone", lambda: sys.stderr.getvalue())
+    hold_until_named(monkeypatch, "dmtl.stats.mixed.population", "compute_hat_blocks", lambda: sys.stderr.getvalue())
     options = f"--data {DATA} --ranks 5 --topology complete --algorithm auto --byzantine 1 --attack forge"
     done = dmtl("run", *options.split(), "--out", str(tmp_path))
     assert done.code == 0, done.stderr
@@ -45,7 +45,7 @@ def test_a_simulation_shows_them_on_a_terminal(monkeypatch):
     lines = []
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     monkeypatch.setattr("dmtl.runtime.runner.show_line", lines.append)
-    hold_until_named(monkeypatch, "dmtl._mixed.own_task", "Alone", lambda: "".join(lines))
+    hold_until_named(monkeypatch, "dmtl.stats.mixed.own_task", "Alone", lambda: "".join(lines))
     simulate("complete", algorithm="auto", data=DATA, ranks=3)
     assert "local fit 3 of 3" in "".join(lines)
 

@@ -17,7 +17,7 @@ import pytest
 
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node
-from dmtl.results._sites import find_gaps, list_site_warnings
+from dmtl.results.storage.sites import find_gaps, list_site_warnings
 from dmtl.runtime.links.contacts import AddressBook
 from dmtl.runtime.simulated import run_nodes
 from tests.mpi import hosts

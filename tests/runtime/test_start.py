@@ -11,9 +11,9 @@ import pytest
 from dmtl import load, plan
 from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError
+from dmtl.mpi.world import describe_launcher_mismatch, detect_launcher, disable_fabrics, get_local_rank
 from dmtl.runtime.abilities import MPI, WITHOUT_ULFM, check_features
 from dmtl.runtime.backend import describe_shape_mismatch
-from dmtl.runtime.mpi.world import describe_launcher_mismatch, detect_launcher, disable_fabrics, get_local_rank
 
 DATA = {"data": "synthetic:rows=20,features=3"}
 
@@ -106,7 +106,7 @@ SHELL = {"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "8"}
     ids=["typed", "a step that is typed", "a script of all tasks", "a shell for each task"],
 )
 def test_only_a_command_that_is_typed_in_the_shell_of_srun_has_no_launcher(flags, prefix, has_terminal, size):
-    program = "from dmtl.runtime.mpi.launchers import detect_launcher; print(detect_launcher().size)"
+    program = "from dmtl.mpi.launchers import detect_launcher; print(detect_launcher().size)"
     variables = os.environ | SHELL | ({"SLURM_PTY_PORT": "1"} if has_terminal else {})
     controller, terminal = os.openpty()
     line = f"{prefix} {sys.executable} -c '{program}'; exit"

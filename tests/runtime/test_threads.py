@@ -26,7 +26,7 @@ def count():
 threadpool_limits(3)  # as on a machine with three cores
 """
 BLOCK = """
-from dmtl.runtime._threads import limit_threads
+from dmtl.mpi.threads import limit_threads
 
 variables = dict(os.environ)
 with limit_threads():

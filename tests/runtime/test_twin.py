@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from dmtl.results._defence import read_defence
+from dmtl.results.verdict.defence import read_defence
 from dmtl.screens.average import Average
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal

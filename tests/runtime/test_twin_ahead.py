@@ -105,7 +105,7 @@ def resume_without_the_twin_of_rank_3(folder):
 
 def list_notified_ranks(*arguments):
     """Run a command, and return the ranks to which this process has sent a notice."""
-    from dmtl.runtime.mpi.notices import Notices
+    from dmtl.mpi.notices import Notices
 
     with patch.object(Notices, "_send_notice", autospec=True, side_effect=Notices._send_notice) as send:
         assert dmtl(*arguments).code == 0

@@ -9,9 +9,10 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.one_model.diffusion import Diffusion
-from dmtl.experiment.config import parse_config
 from dmtl.formats.migration import migrate_settings
-from dmtl.screens import CSPlus, GeometricMedian, Krum, Median, TrimmedMean, compiled
+from dmtl.screens import CSPlus, GeometricMedian, Krum, Median, TrimmedMean
+from dmtl.screens.common import compiled
+from dmtl.settings.config import parse_config
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.waiting import TIMEOUT
 

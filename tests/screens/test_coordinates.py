@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from dmtl.core._sorting_networks import build_program
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
-from dmtl.screens import _ordering as ordering
-from dmtl.screens._ordering import compute_order_statistics, iterate_order_statistics
+from dmtl.screens.common import ordering as ordering
+from dmtl.screens.common.ordering import compute_order_statistics, iterate_order_statistics
 from dmtl.screens.meamed import Meamed
 from dmtl.screens.median import Median
 from dmtl.screens.phocas import Phocas

@@ -18,16 +18,16 @@ from dmtl.core.node import NodeState
 from dmtl.core.task import Smooth
 from dmtl.core.types import Attack, Mixed, View
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config, to_toml
-from dmtl.experiment.plan import plan
 from dmtl.network.compressors.quantise import Quantise
 from dmtl.network.compressors.random_k import RandomK
 from dmtl.network.compressors.top_k import TopK
-from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
+from dmtl.planner.plan import plan
+from dmtl.results.storage.checkpoints import flatten_to_arrays, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.clip import Clip
 from dmtl.screens.gate_cap_anchor import GateCapAnchor
 from dmtl.screens.piped import Piped
+from dmtl.settings.config import parse_config, to_toml
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.networks import network
 

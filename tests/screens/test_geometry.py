@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from dmtl.screens import _geometry
-from dmtl.screens._distances import TILE
+from dmtl.screens.common.distances import TILE
 
 
 @pytest.mark.parametrize("neighbours", [0, 4, 9])

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dmtl.screens import _gram as module
-from dmtl.screens._gram import compute_gram, compute_squared_distances, select_smallest
+from dmtl.screens.common import gram as module
+from dmtl.screens.common.gram import compute_gram, compute_squared_distances, select_smallest
 from dmtl.screens.nnm import NNM
 
 seeds = st.integers(0, 2**32 - 1)

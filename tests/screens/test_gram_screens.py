@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.message_status import Status
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.screens import smea
 from dmtl.screens.average import Average
 from dmtl.screens.bulyan import Bulyan
@@ -21,6 +20,7 @@ from dmtl.screens.krum import Krum
 from dmtl.screens.mda import MDA
 from dmtl.screens.multi_krum import MultiKrum
 from dmtl.screens.smea import SMEA
+from dmtl.settings.config import parse_config
 
 seeds = st.integers(0, 2**32 - 1)
 shapes = st.sampled_from([(1, 0), (2, 1), (5, 1), (5, 2), (6, 1), (7, 3), (9, 3)])

@@ -16,12 +16,12 @@ from dmtl.core.message_status import Status
 from dmtl.core.random import Purpose
 from dmtl.core.types import Attack, View
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.evidential import Evidential
 from dmtl.screens.loss_weighted import LossWeighted
 from dmtl.screens.ubar import UBAR
+from dmtl.settings.config import parse_config
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.networks import network
 

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mixed, Screen
-from dmtl.screens._distances import compute_distances
 from dmtl.screens.arc import ARC
 from dmtl.screens.average import Average
 from dmtl.screens.clip import Clip
+from dmtl.screens.common.distances import compute_distances
 from dmtl.screens.cs_plus import CSPlus
 from dmtl.screens.median import Median
 from dmtl.screens.nnm import NNM

@@ -13,11 +13,11 @@ from dmtl.core.message_status import Status
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
-from dmtl.screens._distances import compute_clipping_radius, compute_distances_from, drop_farthest
 from dmtl.screens.average import Average
 from dmtl.screens.balance import Balance
 from dmtl.screens.centred_clipping import CentredClipping
 from dmtl.screens.cge import CGE
+from dmtl.screens.common.distances import compute_clipping_radius, compute_distances_from, drop_farthest
 from dmtl.screens.cs_he import CSHe
 from dmtl.screens.cs_plus import CSPlus
 from dmtl.screens.gate import Gate

@@ -10,8 +10,7 @@ from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.message_status import Status
 from dmtl.core.random import Purpose
 from dmtl.core.types import Screen
-from dmtl.experiment.config import combine_settings
-from dmtl.results.checkpoints import flatten_to_arrays, unflatten_from_arrays
+from dmtl.results.storage.checkpoints import flatten_to_arrays, unflatten_from_arrays
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.screens.balance import Balance
@@ -22,6 +21,7 @@ from dmtl.screens.median import Median
 from dmtl.screens.piped import Piped
 from dmtl.screens.self_centred_clipping import SelfCentredClipping
 from dmtl.screens.sketch_guard import SketchGuard, compute_sketches
+from dmtl.settings.config import combine_settings
 from tests.screens.test_screens_distance import Size, draw, mix, norms, view
 from tests.support.networks import GRAPHS, network, quadratics
 

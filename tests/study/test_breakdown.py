@@ -11,8 +11,8 @@ from click.testing import CliRunner
 
 import dmtl
 from dmtl.cli.main import cli
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.plan import plan_for_runner
+from dmtl.settings.config import parse_config
 from dmtl.study._comparison import SCREENING, describe_capacity, name_affected_cells
 from dmtl.study._figures import compose_caption, make_figure
 from dmtl.study._outputs import make_table

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dmtl.cli.main import cli
-from dmtl.experiment.config import Config
+from dmtl.settings.config import Config
 from dmtl.study._comparison import Planned, describe_differences, drop_common_settings, outline_config
 from dmtl.study._results import Result
 from dmtl.study.runs import read_stored_runs

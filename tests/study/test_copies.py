@@ -9,8 +9,8 @@ import pytest
 
 import dmtl
 from dmtl.cli.leaderboard import run_board
-from dmtl.experiment._defence.payload import bypasses_aggregate
-from dmtl.experiment.config import hash_config, to_toml
+from dmtl.planner.checks.payload import bypasses_aggregate
+from dmtl.settings.config import hash_config, to_toml
 from dmtl.study import leaderboard
 from dmtl.study._comparison import SCREENING
 from dmtl.study.runs import run_on_mpi, run_once

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import dmtl
-from dmtl._own_code import follow_imports
+from dmtl.inputs.own_code import follow_imports
 from dmtl.study._files import hash_files, keep_first_files
 from tests.support import commands
 from tests.support.studies import CALLS_PER_RUN, STUDY, Project
@@ -18,7 +18,7 @@ RULES = "src/project/rules.py"
 
 
 def restart_interpreter():
-    dmtl.places.forget_files()
+    dmtl.inputs.places.forget_files()
     for name in ("mine.py", "mine", "project", "project.rules"):
         sys.modules.pop(name, None)
 

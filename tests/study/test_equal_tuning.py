@@ -9,8 +9,8 @@ import pytest
 
 import dmtl
 from dmtl.algorithms.wrappers._search_record import Search
-from dmtl.experiment.config import parse_config
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.settings.config import parse_config
 from dmtl.study._tuning import _describe_chosen_values
 from dmtl.study.runs import read_stored_runs
 from tests.support import commands
@@ -47,7 +47,7 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", [*sys.path])
     Path("mine.py").write_text(MINE)
     yield
-    dmtl.places.forget_files()
+    dmtl.inputs.places.forget_files()
 
 
 def run(*options, out="run"):

@@ -15,9 +15,9 @@ import numpy as np
 import pytest
 
 from dmtl.cli.main import cli
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.specs import describe_screen, make_screen
-from dmtl.experiment.stages.network import build_network
+from dmtl.planner.stages.network import build_network
+from dmtl.settings.config import parse_config
+from dmtl.settings.specs import describe_screen, make_screen
 from dmtl.study._references import fill_screen_budgets, make_baseline_config
 from dmtl.study._results import Result
 from dmtl.study.grid import parse_over

@@ -35,7 +35,7 @@ def _project(tmp_path, monkeypatch):
     Path("mine.py").write_text(SCREEN)
     Path("factor").write_text("1")
     yield
-    dmtl.places.forget_files()
+    dmtl.inputs.places.forget_files()
 
 
 def count_lines(out="kept"):
@@ -112,7 +112,7 @@ def test_a_batch_script_resumes():
 def test_the_runs_of_a_plug_in_are_repeated(monkeypatch):
     point = EntryPoint("theirs", "dmtl.screens.median:Median", "dmtl.screens")
     plugins = {"screen": {"theirs": point}}
-    monkeypatch.setattr("dmtl.experiment.registry._discover_plugins", lambda kind: plugins.get(kind, {}))
+    monkeypatch.setattr("dmtl.settings.registry._discover_plugins", lambda kind: plugins.get(kind, {}))
     counts = []
     for resume in (False, False, True):
         dmtl.run_study({"screen": ["theirs", "average"]}, seeds=1, out="kept", resume=resume, **OPTIONS)

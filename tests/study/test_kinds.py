@@ -3,8 +3,8 @@
 import json
 import pickle
 
-from dmtl._inputs.kinds import Kind, tag_sentence
-from dmtl.results._sites import find_gaps
+from dmtl.inputs.kinds import Kind, tag_sentence
+from dmtl.results.storage.sites import find_gaps
 from dmtl.study.runs import RUNS_FILE, Done, compute_and_store_runs, read_stored_runs
 
 

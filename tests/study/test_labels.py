@@ -11,8 +11,8 @@ import pytest
 import tomli_w
 
 from dmtl import ConfigError, MultiTaskRegressor, run_study
-from dmtl.experiment.config import parse_config, to_toml
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config, to_toml
 from tests.support.commands import dmtl
 
 SMALL = "--data synthetic:rows=20,classes=2 --ranks 6 --topology complete --rounds 3"

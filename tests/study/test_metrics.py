@@ -9,11 +9,11 @@ import pandas as pd
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.report.metrics import summarise_run
-from dmtl.results.report.reader import read_run
+from dmtl.planner.plan import plan_for_runner
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.metrics import summarise_run
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
 from dmtl.study import statistics
 from dmtl.study._results import Result
 from dmtl.study.runs import run_on_mpi, run_once

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dmtl.formats.studies import migrate_study_run
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
 from dmtl.study import _mpi_run
 from dmtl.study._results import _collect_honest_metrics
 from dmtl.study.runs import Done

@@ -7,9 +7,9 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.results.report.metrics import compare_runs
-from dmtl.results.report.reader import read_run
+from dmtl.planner.plan import plan_for_runner
+from dmtl.results.scores.reader import read_run
+from dmtl.results.verdict.metrics import compare_runs
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 from tests.support import commands

@@ -10,11 +10,11 @@ import pandas as pd
 import pytest
 
 import dmtl as package
-from dmtl.experiment.config import parse_config
-from dmtl.results.files import read_events, read_rank_logs
 from dmtl.results.report.figures import plot_errors
-from dmtl.results.report.metrics import summarise_run
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.results.verdict.metrics import summarise_run
+from dmtl.settings.config import parse_config
 from dmtl.study._cells import split_method_and_screen
 from dmtl.study._plots import drawing
 from dmtl.study._plots.sources import arrange_runs

@@ -11,8 +11,8 @@ import pytest
 import tomli_w
 
 import dmtl as package
-from dmtl.results.report.reader import read_run
-from dmtl.results.timeline import read_timings
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.timeline import read_timings
 from dmtl.study._plots._round_times import check_settings, measure_round
 from dmtl.study._plots._scaling import make_scaling_chart
 from tests.support.commands import dmtl

@@ -5,7 +5,7 @@ from collections import defaultdict
 import networkx as nx
 
 import dmtl
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.study._mpi_run import _read_results
 from dmtl.study._results import _collect_honest_metrics
 from dmtl.study.runs import Done

@@ -3,7 +3,7 @@
 import pytest
 
 import dmtl
-from dmtl.results.report.formatting import format_number
+from dmtl.results.scores.formatting import format_number
 from dmtl.study._advice import advise_on_study
 from dmtl.study._api import _build_study, _read_options
 from dmtl.study._planning import plan_study

@@ -22,8 +22,8 @@ from scipy import stats
 from dmtl.cli import leaderboard as command_of
 from dmtl.cli.main import cli
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import BUILTIN
-from dmtl.results.files import read_events, read_rank_logs
+from dmtl.results.storage.files import read_events, read_rank_logs
+from dmtl.settings.registry import BUILTIN
 from dmtl.study import _mpi_run, leaderboard
 from dmtl.study import runs as study_runs
 from dmtl.study._figures import write_table_figure

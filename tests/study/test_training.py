@@ -10,11 +10,11 @@ import pytest
 
 from dmtl.cli.main import cli
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import get_setting_types
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
+from dmtl.settings.registry import BUILTIN
+from dmtl.settings.specs import get_setting_types
 from dmtl.study._training import OWN_SOLVER, summarise_training
 
 DATA = "synthetic:rows=20,features=6"

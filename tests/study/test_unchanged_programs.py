@@ -70,7 +70,7 @@ def project(tmp_path, monkeypatch):
 
 
 def restart_interpreter():
-    dmtl.places.forget_files()
+    dmtl.inputs.places.forget_files()
     for name in [*sys.modules]:
         if name.partition(".")[0] in ("mine", "source", "helper", "lab", "tiny"):
             del sys.modules[name]
@@ -186,7 +186,7 @@ def test_libraries_in_a_target_folder_are_not_parsed_and_own_files_once(folder, 
     sources = []
     parse = ast.parse
     monkeypatch.setattr(ast, "parse", lambda text, *more, **keys: sources.append(text) or parse(text, *more, **keys))
-    dmtl._own_code._list_imports.cache_clear()
+    dmtl.inputs.own_code._list_imports.cache_clear()
     start()
     assert [sources.count(text.encode()) for text in TARGET.values()] == [1, 0, 0, 0, 1]
     write({f"{folder}tiny/inner.py": ""})
@@ -211,5 +211,5 @@ def test_only_a_package_that_may_import_by_computed_names_counts_whole(imports, 
 
 def test_an_environment_inside_a_package_is_no_own_code():
     write({"__init__.py": "", "mine.py": "import importlib", "parts/rule.py": "", ".venv/lib/site-packages/big.py": ""})
-    files = dmtl._own_code.follow_imports([os.path.abspath("mine.py")])
+    files = dmtl.inputs.own_code.follow_imports([os.path.abspath("mine.py")])
     assert {Path(file).name for file in files} == {"__init__.py", "mine.py", "rule.py"}

@@ -13,8 +13,8 @@ from unittest.mock import patch
 
 import numpy as np
 
+from dmtl.mpi.launchers import detect_launcher
 from dmtl.runtime.links.pacing import PacedExchange
-from dmtl.runtime.mpi.launchers import detect_launcher
 from tests.support.commands import Done, dmtl
 
 LEAD = 50

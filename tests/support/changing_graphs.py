@@ -8,10 +8,10 @@ import networkx as nx
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.network.generators.lattices import Exponential
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.weights import build_adjacency_matrix
+from dmtl.settings.registry import find_component, list_component_names
 
 SEED = 7
 

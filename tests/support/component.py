@@ -18,20 +18,20 @@ from pathlib import Path
 import pytest
 
 from benchmarks.harness import ONE_THREAD
-from dmtl.experiment.registry import BUILTIN
+from dmtl.settings.registry import BUILTIN
 
 ROOT = Path(__file__).parents[2]
 GENERAL_TESTS = (
     "tests/test_layers.py",
     "tests/test_rank_imports.py",
-    "tests/experiment/test_aliases.py::test_no_name_has_two_meanings",
-    "tests/experiment/test_registry.py::test_a_folder_lists_every_component_for_type_checkers_and_by_name",
+    "tests/settings/test_aliases.py::test_no_name_has_two_meanings",
+    "tests/settings/test_registry.py::test_a_folder_lists_every_component_for_type_checkers_and_by_name",
     "tests/cli/test_width.py::test_an_output_fits[list]",
     "tests/docs/test_generated_pages.py",
     "tests/entry_points/test_random_configurations.py::test_no_random_configuration_ends_with_a_traceback",
 )
 """The tests that any new module or name can break, although they do not read the registry themselves."""
-METHOD_TESTS = ("tests/experiment/test_screen_choices.py",)
+METHOD_TESTS = ("tests/planner/test_screen_choices.py",)
 """The files whose cases come from a list of methods in another module."""
 
 

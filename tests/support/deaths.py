@@ -10,13 +10,13 @@ import numpy as np
 
 from dmtl.algorithms.wrappers.regrouped import State, start_census
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment.plan import Plan
-from dmtl.experiment.recovery import (
+from dmtl.planner.derived.recovery import (
     choose_failure_handling,
     compute_remaining_step_share,
     count_rounds_for_rejoin,
     enable_regrouping,
 )
+from dmtl.planner.plan import Plan
 
 
 class Death(NamedTuple):

@@ -23,7 +23,7 @@ class FairClock:
 
     def start(self, folder: str, comm) -> None:
         """Start the clock in this rank, and let it measure the patience of dmtl's exchanges."""
-        from dmtl.runtime.mpi import asynchronous, requests
+        from dmtl.mpi import asynchronous, requests
 
         descriptor = os.open(Path(folder, "clock"), os.O_RDWR | os.O_CREAT)
         os.ftruncate(descriptor, 8 * comm.size)

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 import numpy as np
 
 import dmtl
-from dmtl.attacks._wrapping import Wrapping
+from dmtl.attacks.common.wrapping import Wrapping
 from dmtl.data import Dataset
-from dmtl.experiment.specs import make_from_spec
+from dmtl.settings.specs import make_from_spec
 
 LOSSES = {"least-squares": 0, "logistic": 2, "softmax": 3, "poisson": 0}
 

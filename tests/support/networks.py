@@ -9,13 +9,12 @@ from functools import cache
 import networkx as nx
 import numpy as np
 
-from dmtl._mixed.summary import Design
-from dmtl.algorithms._mixed_model.gossip import Gossip
-from dmtl.algorithms._mixed_model.method import MixedModel
-from dmtl.algorithms._mixed_model.records import Codec
-from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import count_passes, plan_schedule
 from dmtl.algorithms._relay.selection import Selection
+from dmtl.algorithms.auto.mixed_model.gossip import Gossip
+from dmtl.algorithms.auto.mixed_model.method import MixedModel
+from dmtl.algorithms.auto.mixed_model.records import Codec
+from dmtl.algorithms.auto.mixed_model.session import Session
 from dmtl.algorithms.common.slopes import resolve_method_strengths
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod
 from dmtl.core._observations import Observations
@@ -30,6 +29,7 @@ from dmtl.network.conditions import Conditions
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.screens.average import Average
+from dmtl.stats.mixed.summary import Design
 from tests.support.shortcuts import make_graph_info
 
 GRAPHS = {

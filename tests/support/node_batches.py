@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.core.message_status import describe_messages
 from dmtl.data import Dataset
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime import simulated
 from dmtl.tasks import LeastSquares
 

@@ -12,8 +12,8 @@ import networkx as nx
 import numpy as np
 
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.registry import find_component
 from tests.support.networks import network
 
 SHAPES = {

@@ -11,9 +11,9 @@ from typing import Any
 import numpy as np
 import tomli_w
 
-from dmtl.results.files import read_arrays
-from dmtl.results.report.summary import Outcome, RunReport, Series
-from dmtl.results.unpack import unpack
+from dmtl.results.scores.summary import Outcome, RunReport, Series
+from dmtl.results.storage.files import read_arrays
+from dmtl.results.storage.unpack import unpack
 from tests.support.shortcuts import find_run_members
 
 CONFIG: dict[str, Any] = {

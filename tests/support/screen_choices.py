@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import dmtl
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import get_setting_types
+from dmtl.settings.registry import BUILTIN
+from dmtl.settings.specs import get_setting_types
 
 TABLE = Path(__file__).parents[1] / "screen_choices.json"
 NUMBERS = {"data": "synthetic:rows=20,features=3"}

@@ -46,13 +46,13 @@ class SharedJob:
 
 
 def serve(folder: Path) -> None:
-    from dmtl.runtime.mpi import watchdog
-    from dmtl.runtime.mpi.world import start_mpi
+    from dmtl.mpi import watchdog
+    from dmtl.mpi.world import start_mpi
 
     rank = start_mpi().rank
     with (
         (folder / str(rank)).open() as pipe,
-        patch("dmtl.runtime.mpi.shutdown.finalize", lambda *_: watchdog.disarm()),
+        patch("dmtl.mpi.shutdown.finalize", lambda *_: watchdog.disarm()),
     ):
         for _ in pipe:
             directory, function, arguments = pickle.loads((folder / "request").read_bytes())

@@ -146,7 +146,7 @@ def dmtl_with_fault(fault: Fault, *arguments: str) -> Done:
 
 def _run_rank(folder: str, rank: str, number: str, duration: str, *arguments: str) -> None:
     """Run a rank of the command. That with the fault lists its writes in FOLDER.writes, a line for each."""
-    from dmtl.runtime.mpi.launchers import detect_launcher
+    from dmtl.mpi.launchers import detect_launcher
 
     sys.argv[1:] = arguments
     if own_rank := detect_launcher().rank:  # Rank 0 wins the race for the folder, and writes the common files.

@@ -12,9 +12,9 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.features import RBF, map_features
 from dmtl.data.pool import Dataset
 from dmtl.data.stumps import Stumps
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from dmtl.tasks.gp_features import GPFeatures
 from dmtl.tasks.logistic import Logistic
 from tests.support.networks import network

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.experiment.config import parse_config
 from dmtl.runtime import _twin
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
 from dmtl.tasks import rows
 from dmtl.tasks.mlp import MLPTask
 

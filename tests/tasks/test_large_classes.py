@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl._mixed import own_task, propagation
 from dmtl.core import arrays
 from dmtl.data import Dataset
+from dmtl.stats.mixed import own_task, propagation
 from dmtl.tasks import Logistic, Softmax
 from dmtl.tasks._evidence import ClassTask
 

@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 from scipy.stats import nbinom
 
-from dmtl._mixed.counts import compute_dispersion_score, differentiate_counts
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
+from dmtl.stats.mixed.counts import compute_dispersion_score, differentiate_counts
 from dmtl.tasks import NegativeBinomial
 
 

@@ -16,8 +16,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm
 from dmtl.data.pool import Dataset
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.specs import make_from_spec, parse_spec
 from dmtl.tasks.hinge import Hinge
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic

@@ -11,9 +11,9 @@ import dmtl
 from dmtl.cli.start import start_run
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, make_rng
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from dmtl.tasks.mlp import MLP
 from dmtl.tasks.torch import Torch
 from tests.contracts.test_task import dataset, differences

@@ -32,9 +32,9 @@ import numpy as np
 
 from dmtl.cli.start import start_run
 from dmtl.core.errors import CompatibilityError, DmtlError
-from dmtl.experiment.registry import list_component_names
 from dmtl.formats._run_files import choose_files
-from dmtl.results.files import read_arrays, read_events, read_rank_logs
+from dmtl.results.storage.files import read_arrays, read_events, read_rank_logs
+from dmtl.settings.registry import list_component_names
 
 Settings = dict[str, Any]
 

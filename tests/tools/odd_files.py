@@ -25,9 +25,9 @@ import networkx as nx
 import numpy as np
 import pandas as pd
 
-from dmtl._inputs.text import make_natural_key
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
+from dmtl.inputs.text import make_natural_key
 from dmtl.network.generators.files import File as GraphFile
 
 PACKERS = {"": bytes, ".gz": gzip.compress, ".bz2": bz2.compress, ".xz": lzma.compress}

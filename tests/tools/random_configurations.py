@@ -43,10 +43,10 @@ import numpy as np
 from dmtl.cli.check import print_check
 from dmtl.cli.start import start_run
 from dmtl.core.errors import DivergedError, DmtlError
-from dmtl.experiment.config import Config
-from dmtl.experiment.registry import BUILTIN, find_component, list_component_names
-from dmtl.experiment.specs import NESTED_KINDS, get_setting_types, make_from_spec
 from dmtl.results import recorder
+from dmtl.settings.config import Config
+from dmtl.settings.registry import BUILTIN, find_component, list_component_names
+from dmtl.settings.specs import NESTED_KINDS, get_setting_types, make_from_spec
 
 Settings = dict[str, Any]
 

@@ -26,7 +26,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.core.types import Mat, Screen, Vec, View
-from dmtl.experiment.specs import make_from_spec, parse_spec
+from dmtl.settings.specs import make_from_spec, parse_spec
 
 ORACLE = "self-centred-clipping:oracle=true"
 RULES = {"cs-plus": 2, "gts": 4, ORACLE: 25 / 16, "self-centred-clipping": 25 / 16, "cs-he": 25 / 16, "rtc": 4}

@@ -37,7 +37,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Mixed, Screen, Vec, View
-from dmtl.experiment.specs import get_setting_types, make_from_spec, parse_spec
+from dmtl.settings.specs import get_setting_types, make_from_spec, parse_spec
 
 SIDE, ACROSS, FEATURES, GAP, ROUNDS = 13, 8, 5, 5.0, 80
 RANKS = 2 * SIDE

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, ClassVar, Literal, Self, cast, get_args
 
-from dmtl._inputs.kinds import add_brief, add_reason
 from dmtl.core._convergence import Convergence
 from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import make_unknown_name_error
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
+from dmtl.inputs.kinds import add_brief, add_reason
 
 __all__ = [
     "SOLVER",

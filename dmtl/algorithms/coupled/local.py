@@ -92,7 +92,7 @@ class Local(Algorithm[State | AdamState]):
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
             if self.step_size is None:
-                from dmtl.algorithms._median_pull.method import ADAM_STEP_SIZE  # Only neural networks need it.
+                from dmtl.algorithms.auto.median_pull.method import ADAM_STEP_SIZE  # Only neural networks need it.
 
                 object.__setattr__(self, "step_size", ADAM_STEP_SIZE)
 
@@ -101,7 +101,7 @@ class Local(Algorithm[State | AdamState]):
         """The default rounds: those of 'median-pull' with Adam, 1 with best or exact, and else 0 for none."""
         if self.optimizer != "adam":
             return int(bool(self.best or self.exact))
-        from dmtl.algorithms._median_pull.method import MedianPull
+        from dmtl.algorithms.auto.median_pull.method import MedianPull
 
         return MedianPull._default_rounds
 

@@ -11,7 +11,6 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.kinds import Change, add_remedy
 from dmtl.algorithms.common.ball import project_onto_ball
 from dmtl.algorithms.common.smoothness import choose_step_size, compute_local_smoothness, merge_smoothness
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -20,6 +19,7 @@ from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size, evaluate_schedule
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
+from dmtl.inputs.kinds import Change, add_remedy
 
 __all__ = ["GradientTracking", "State"]
 

@@ -14,7 +14,6 @@ from typing import Any, ClassVar, Literal, NamedTuple, get_args
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.kinds import Change, add_brief, add_reason, add_remedy, get_brief
 from dmtl.algorithms.online._cautious import find_step_factor
 from dmtl.algorithms.online._reputation import (
     Memory,
@@ -28,6 +27,7 @@ from dmtl.core._decision import METHOD_PREFIX, Decision, MethodFacts, Notice
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.inputs.kinds import Change, add_brief, add_reason, add_remedy, get_brief
 
 __all__ = ["ResilientMTL", "State"]
 

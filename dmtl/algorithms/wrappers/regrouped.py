@@ -20,7 +20,7 @@ or has had enough rounds. If the run has too few rounds left, the ranks stop wit
 Until a message is missing the state is the method's own, and so are all messages and checkpoints.
 
 Silence must mean that a rank has gone, and ranks must follow the protocol: one that lies can make the others start
-again for ever. ``experiment.recovery`` decides for which runs these conditions hold.
+again for ever. ``planner.derived.recovery`` decides for which runs these conditions hold.
 """
 
 from __future__ import annotations

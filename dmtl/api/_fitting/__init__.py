@@ -3,17 +3,17 @@
 A fit passes through these modules::
 
     api/_fitting/request.py             turns the arguments into the settings of a run
-    experiment/plan.py                  reads the table once, and plans the network, the data and the method
-    experiment/_auto/choice.py          chooses the method, and turns the Draft into a Plan
-    experiment/_row_subsets.py          selects all rows of a task, its complete rows, and those outside each fold
-    experiment/_auto/mixed_setup.py     computes their sufficient statistics, and announces each task's seal
+    planner/plan.py                  reads the table once, and plans the network, the data and the method
+    planner/methods/auto.py          chooses the method, and turns the Draft into a Plan
+    planner/methods/row_subsets.py          selects all rows of a task, its complete rows, and those outside each fold
+    planner/methods/mixed_setup.py     computes their sufficient statistics, and announces each task's seal
     runtime/runner.py                   drives the rounds
-      algorithms/_mixed_model/gossip.py relays the records; flooding.py does so for all ranks of a process
+      algorithms/auto/mixed_model/gossip.py relays the records; flooding.py does so for all ranks of a process
         relay.py, shared_folds.py       fetch missing records, and divide the folds among the processes
-      _mixed/fit.py, own_task.py        screen the tasks and fit the population once a process, then each task
-      _mixed/findings.py                computes the effects, the certified intervals and the flags
-    results/_model/validation.py        computes the errors on the folds
-    results/_model/summarise.py         builds the summary from the models in memory
+      stats/mixed/fit.py, own_task.py        screen the tasks and fit the population once a process, then each task
+      stats/mixed/findings.py                computes the effects, the certified intervals and the flags
+    results/models/validation.py        computes the errors on the folds
+    results/models/summarise.py         builds the summary from the models in memory
 
 A record is the signed summary of one task that ranks relay, and a seal is the commitment by which they verify it. One
 record carries a task's sufficient statistics of all subsets, so a fit is one run with one checkpoint. Only methods

@@ -12,15 +12,15 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, classify_cell, is_date, is_quantity, to_float_text
-from dmtl._inputs.text import fold_name
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import TableError
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._vectors import measure_lists
 from dmtl.data.tables.table import ReadOptions, Rules, Table, Text, quote_cell
+from dmtl.inputs.advice import advise
+from dmtl.inputs.cells import GAPS, MARKED, NUMBERS, Kind, classify_cell, is_date, is_quantity, to_float_text
+from dmtl.inputs.text import fold_name
 
 __all__ = [
     "MARKS",

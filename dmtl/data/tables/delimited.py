@@ -20,9 +20,6 @@ from typing import IO, Any, NamedTuple, TextIO, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.cells import Kind
-from dmtl._inputs.files import CELL
-from dmtl._inputs.text import normalise_name
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
 from dmtl.data.optional import import_optional_module
@@ -39,6 +36,9 @@ from dmtl.data.tables.table import (
     make_unreadable_error,
     quote_cell,
 )
+from dmtl.inputs.cells import Kind
+from dmtl.inputs.files import CELL
+from dmtl.inputs.text import normalise_name
 
 __all__ = ["list_text_columns", "parse_text_table", "read_delimited"]
 

@@ -13,9 +13,6 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, classify_cell
-from dmtl._inputs.files import FEATURES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._disclosure import TableError
@@ -31,6 +28,9 @@ from dmtl.data.tables.columns import (
 )
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import ReadOptions, Table, Text, quote_cell
+from dmtl.inputs.advice import advise
+from dmtl.inputs.cells import NUMBERS, classify_cell
+from dmtl.inputs.files import FEATURES
 
 __all__ = ["compute_features", "find_feature_array", "list_feature_names", "read_cells"]
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import numpy as np
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.files import CELL
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._vectors import measure_first_vector, spread_vectors
 from dmtl.data.tables.table import ReadOptions, Table, Text, is_beyond_float_precision, quote_cell
+from dmtl.inputs.advice import advise
+from dmtl.inputs.files import CELL
 
 __all__ = ["frame_table", "list_categorical_columns", "to_pandas"]
 

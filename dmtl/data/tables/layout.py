@@ -13,10 +13,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from dmtl._inputs.cells import GAPS, NUMBERS, Kind, classify_cell
-from dmtl._inputs.files import CELL, COLUMNS
-from dmtl._inputs.text import fold_name, normalise_name
 from dmtl.data.tables.table import ReadOptions, match_name_spellings, normalise_column_name
+from dmtl.inputs.cells import GAPS, NUMBERS, Kind, classify_cell
+from dmtl.inputs.files import CELL, COLUMNS
+from dmtl.inputs.text import fold_name, normalise_name
 
 __all__ = ["BLANKS", "SEPARATORS", "TOTAL_LABELS", "Layout", "detect_layout", "is_footer", "iterate_records"]
 

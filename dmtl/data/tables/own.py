@@ -19,8 +19,6 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.text import escape_controls, make_name_key
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.data.collective import OwnRanks
@@ -35,6 +33,8 @@ from dmtl.data.tables.pooling import build_pool
 from dmtl.data.tables.streams import strip_suffixes
 from dmtl.data.tables.table import NONE, ReadOptions, Table
 from dmtl.data.tables.targets import Asked
+from dmtl.inputs.advice import advise
+from dmtl.inputs.text import escape_controls, make_name_key
 
 __all__ = ["load_own_pool"]
 

@@ -17,10 +17,10 @@ from types import MappingProxyType
 from typing import IO, Any
 from zipfile import ZipFile
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.files import BYTES, check_unpacked, find_encoding, open_regular
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables.table import make_unreadable_error
+from dmtl.inputs.advice import advise
+from dmtl.inputs.files import BYTES, check_unpacked, find_encoding, open_regular
 
 __all__ = [
     "OPENERS",

@@ -25,8 +25,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.text import escape_controls, quote_names
 from dmtl.data._disclosure import SharedError
 from dmtl.data.sparse import is_sparse
 from dmtl.data.tables._categories import (
@@ -46,6 +44,8 @@ from dmtl.data.tables.columns import Seen, count_cells, normalise_category
 from dmtl.data.tables.features import find_feature_array
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import NONE, ReadOptions, Table, Text, quote_cell
+from dmtl.inputs.advice import advise
+from dmtl.inputs.text import escape_controls, quote_names
 
 __all__ = ["Agreed", "Sources", "add_decimal_marks", "agree_on_schema", "has_quantities", "is_likely_text"]
 

@@ -12,9 +12,6 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import classify_cell, to_float_text
-from dmtl._inputs.text import escape_controls
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import SharedError, TableError
@@ -23,6 +20,9 @@ from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import Seen, as_names, as_numbers, normalise_category
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import ReadOptions, Table, Text, quote_cell
+from dmtl.inputs.advice import advise
+from dmtl.inputs.cells import classify_cell, to_float_text
+from dmtl.inputs.text import escape_controls
 
 __all__ = ["Asked", "Targets", "describe_classes", "read_target_values"]
 

@@ -12,15 +12,15 @@ from io import StringIO
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import Kind, classify_cell
-from dmtl._inputs.files import check_unpacked
-from dmtl._inputs.text import normalise_name
 from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables.delimited import parse_text_table
 from dmtl.data.tables.streams import check_archive
 from dmtl.data.tables.table import ReadOptions, Table, make_unreadable_error, normalise_column_name
+from dmtl.inputs.advice import advise
+from dmtl.inputs.cells import Kind, classify_cell
+from dmtl.inputs.files import check_unpacked
+from dmtl.inputs.text import normalise_name
 
 __all__ = ["read_workbook"]
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import networkx as nx
 
-from dmtl._inputs.cells import Kind, classify_cell
+from dmtl.inputs.cells import Kind, classify_cell
 from dmtl.network.generators._lines import ASK_FORM, Choices, Rows, is_counting_up, is_number, lists_all_neighbours
 
 SOURCES = frozenset(("source", "from", "src", "u", "i", "node1", "nodea", "start", "origin", "sender", "tail"))

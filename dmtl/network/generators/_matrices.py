@@ -8,9 +8,9 @@ from typing import Any
 import networkx as nx
 import numpy as np
 
-from dmtl._inputs.files import NODES
-from dmtl._inputs.text import fold_name
 from dmtl.core.types import Mat
+from dmtl.inputs.files import NODES
+from dmtl.inputs.text import fold_name
 from dmtl.network.generators._lines import Choices, Rows, is_counting_up, is_number, list_lines, normalise_numbers
 from dmtl.network.generators._r_names import is_default_r_header, to_r_name
 

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dmtl._inputs.text import select_node_names
 from dmtl.core._component import Component, default
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import TimeVarying
+from dmtl.inputs.text import select_node_names
 from dmtl.network.weights import Graph, Links, build_links
 
 if TYPE_CHECKING:

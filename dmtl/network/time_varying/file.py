@@ -12,10 +12,10 @@ from typing import Annotated, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.files import TEXT, read_text
-from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, TimeVarying
+from dmtl.inputs.files import TEXT, read_text
+from dmtl.inputs.text import join_first_items
 
 __all__ = ["File"]
 

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Literal
 import numpy as np
 from numpy.typing import ArrayLike
 
-from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ConfigError
-from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.inputs.text import escape_controls
 from dmtl.results.outputs import check_outputs
 from dmtl.results.report.lettering import add_fallback_fonts, escape_label
+from dmtl.results.storage.folder import open_atomically, translate_write_errors
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

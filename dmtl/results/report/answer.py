@@ -9,21 +9,21 @@ from collections.abc import Sequence
 from dataclasses import replace
 from statistics import fmean
 
-from dmtl._inputs.text import add_nodes
-from dmtl.results._defence_table import Defence
-from dmtl.results._harm import average_deciding_aucs
-from dmtl.results._metric import describe_rarity
-from dmtl.results._verdict import list_influences
-from dmtl.results.baseline import (
+from dmtl.inputs.text import add_nodes
+from dmtl.results.scores.baseline import (
     BEST_ALONE,
     advise_baseline,
     choose_baseline,
     is_learning_alone,
     suggest_fairer_baseline,
 )
-from dmtl.results.report.formatting import MANY_RUNS, format_number, join_names
-from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import Online, RunReport, average_known
+from dmtl.results.scores.defence_table import Defence
+from dmtl.results.scores.formatting import MANY_RUNS, format_number, join_names
+from dmtl.results.scores.metric import describe_rarity
+from dmtl.results.scores.reader import Run
+from dmtl.results.scores.summary import Online, RunReport, average_known
+from dmtl.results.verdict.harm import average_deciding_aucs
+from dmtl.results.verdict.verdict import list_influences
 
 __all__ = ["advise_on_baselines", "describe_findings"]
 

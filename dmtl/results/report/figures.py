@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.results._sampled_rows import describe_samples
 from dmtl.results.report._canvas import (
     ALONE_LINE,
     add_legend,
@@ -22,9 +21,10 @@ from dmtl.results.report._canvas import (
     render_png,
     style_axes,
 )
-from dmtl.results.report.formatting import name_metric
 from dmtl.results.report.lettering import escape_label
-from dmtl.results.report.summary import Outcome, RunReport, align_tasks, average_known
+from dmtl.results.scores.formatting import name_metric
+from dmtl.results.scores.sampled_rows import describe_samples
+from dmtl.results.scores.summary import Outcome, RunReport, align_tasks, average_known
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

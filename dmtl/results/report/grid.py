@@ -9,10 +9,10 @@ from dataclasses import asdict, dataclass
 from math import isfinite
 from typing import Any
 
-from dmtl.experiment._defence.safeguard import BUILT_IN
-from dmtl.results.folder import to_json_value
-from dmtl.results.report.formatting import abbreviate_spec, format_number
-from dmtl.results.report.summary import RunReport, average_known, subtract_if_known
+from dmtl.planner.defence.safeguard import BUILT_IN
+from dmtl.results.scores.formatting import abbreviate_spec, format_number
+from dmtl.results.scores.summary import RunReport, average_known, subtract_if_known
+from dmtl.results.storage.folder import to_json_value
 
 __all__ = ["NO_ATTACK", "Grid", "build_grid"]
 

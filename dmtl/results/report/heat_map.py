@@ -9,8 +9,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results.report.figures import BASELINE_LABEL, escape_label, make_empty_figure, name_metric_for_axis
-from dmtl.results.report.formatting import format_number
 from dmtl.results.report.grid import Grid
+from dmtl.results.scores.formatting import format_number
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

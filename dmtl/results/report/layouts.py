@@ -9,7 +9,7 @@ import networkx as nx
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.experiment.specs import Spec, make_from_spec
+from dmtl.settings.specs import Spec, make_from_spec
 
 __all__ = ["Points", "find_grid_sides", "lay_out_graph"]
 

@@ -9,8 +9,8 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING
 
-from dmtl._inputs.advice import is_command_line
-from dmtl._inputs.text import escape_controls
+from dmtl.inputs.advice import is_command_line
+from dmtl.inputs.text import escape_controls
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

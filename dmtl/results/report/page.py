@@ -12,16 +12,16 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from dmtl._inputs.files import read_text
-from dmtl._inputs.text import add_nodes
 from dmtl.core.errors import ConfigError
-from dmtl.results.files import MAX_CONFIG_BYTES
-from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.inputs.files import read_text
+from dmtl.inputs.text import add_nodes
 from dmtl.results.outputs import check_outputs
 from dmtl.results.report._fitted import Fitted
 from dmtl.results.report._names import name_data_and_graph
 from dmtl.results.report.answer import advise_on_baselines, describe_findings
-from dmtl.results.report.formatting import (
+from dmtl.results.report.grid import Grid
+from dmtl.results.report.trust_history import has_varying_trust, plot_trust_history
+from dmtl.results.scores.formatting import (
     MANY_RANKS,
     MANY_RUNS,
     abbreviate_spec,
@@ -32,11 +32,11 @@ from dmtl.results.report.formatting import (
     format_number,
     format_significant,
 )
-from dmtl.results.report.grid import Grid
-from dmtl.results.report.message_status import list_status_shares
-from dmtl.results.report.reader import Run, describe_tuning
-from dmtl.results.report.summary import Outcome, RunReport, align_tasks, judge_gain, subtract_if_known
-from dmtl.results.report.trust_history import has_varying_trust, plot_trust_history
+from dmtl.results.scores.message_status import list_status_shares
+from dmtl.results.scores.reader import Run, describe_tuning
+from dmtl.results.scores.summary import Outcome, RunReport, align_tasks, judge_gain, subtract_if_known
+from dmtl.results.storage.files import MAX_CONFIG_BYTES
+from dmtl.results.storage.folder import open_atomically, translate_write_errors
 
 __all__ = ["Picture", "list_outcomes_by_task", "write_page"]
 

@@ -13,8 +13,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results.report.figures import escape_label, make_empty_figure
-from dmtl.results.report.reader import Run
 from dmtl.results.report.trust_map import TRUST_LABEL, make_trust_colour_map
+from dmtl.results.scores.reader import Run
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

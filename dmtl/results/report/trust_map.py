@@ -11,8 +11,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results.report.figures import RED, escape_label, make_empty_figure
-from dmtl.results.report.formatting import MANY_RANKS
-from dmtl.results.report.reader import RankRun, Run
+from dmtl.results.scores.formatting import MANY_RANKS
+from dmtl.results.scores.reader import RankRun, Run
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -12,9 +12,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results.report.figures import RED, escape_label, make_empty_figure
-from dmtl.results.report.reader import Run
 from dmtl.results.report.trust_history import collect_trust_histories, name_tick
 from dmtl.results.report.trust_map import make_trust_colour_map
+from dmtl.results.scores.reader import Run
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -20,9 +20,9 @@ from typing import Annotated
 
 import msgspec
 
-from dmtl._inputs.files import read_regular
 from dmtl.formats.host_files import get_host_prefix
-from dmtl.results.folder import CONTACTS_SUFFIX, PRIVATE_MODE, translate_write_errors
+from dmtl.inputs.files import read_regular
+from dmtl.results.storage.folder import CONTACTS_SUFFIX, PRIVATE_MODE, translate_write_errors
 from dmtl.runtime.links.addresses import compute_machine_id, is_loopback, list_interfaces, open_port
 
 __all__ = ["KEY_BYTES", "AddressBook", "Contact", "generate_edge_key", "listen"]

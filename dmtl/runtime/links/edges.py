@@ -26,9 +26,9 @@ from time import sleep
 
 import numpy as np
 
-from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
+from dmtl.inputs.kinds import Kind, tag_sentence
 from dmtl.runtime._frames import trim_message
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links._connector import Connector

@@ -7,8 +7,8 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from dmtl._inputs.kinds import Kind, tag_sentence
 from dmtl.core.types import LostEdge
+from dmtl.inputs.kinds import Kind, tag_sentence
 
 if TYPE_CHECKING:
     from mpi4py import MPI

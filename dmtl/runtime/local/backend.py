@@ -12,15 +12,15 @@ from typing import NamedTuple
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat
-from dmtl.experiment.config import OPEN_END
-from dmtl.experiment.plan import Plan
 from dmtl.network.conditions import Conditions
+from dmtl.planner.plan import Plan
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.abilities import ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures
 from dmtl.runtime.backend import Backend, Run, States, describe_shape_mismatch
 from dmtl.runtime.links._news import is_relay, needs_news
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import OPEN_END
 
 __all__ = ["Local"]
 

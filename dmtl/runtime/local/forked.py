@@ -38,9 +38,9 @@ from dmtl.core.loop import Stop
 from dmtl.core.node import Node
 from dmtl.core.types import Block, Inbox, Outbox
 from dmtl.data.sparse import get_storage_arrays
-from dmtl.experiment._defence.twin_plan import is_twin_needed
-from dmtl.experiment.plan import Plan
-from dmtl.places import describe_user_frames
+from dmtl.inputs.places import describe_user_frames
+from dmtl.planner.derived.twin_plan import is_twin_needed
+from dmtl.planner.plan import Plan
 from dmtl.runtime._frames import measure_frame, trim_message
 from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
 from dmtl.runtime.abilities import ONE_PROCESS, UnsupportedFeatures

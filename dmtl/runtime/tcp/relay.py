@@ -24,7 +24,7 @@ import msgspec
 
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.data.collective import Collective
-from dmtl.results._sites import Site
+from dmtl.results.storage.sites import Site
 from dmtl.runtime._site_log import redact_error
 from dmtl.runtime.backend import AgreedError
 from dmtl.runtime.tcp.host import ALIVE, BEGIN, HEARTBEAT_SECONDS, KEYS, SITE, STOP, Answers, Question

@@ -22,16 +22,16 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
-from dmtl._inputs.files import read_text
 from dmtl.core.errors import ConfigError, DivergedError, ResultsError
 from dmtl.core.types import Mat
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import Plan, plan_for_runner
+from dmtl.inputs.files import read_text
 from dmtl.network.topology import compute_second_eigenvalue
-from dmtl.results.folder import open_atomically, translate_write_errors
+from dmtl.planner.plan import Plan, plan_for_runner
+from dmtl.results.storage.folder import open_atomically, translate_write_errors
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
 from dmtl.study._plots.course import CURVES_FOLDER
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective, name_base_method
 from dmtl.study._plots.sources import WITHOUT_FILES

@@ -1,7 +1,7 @@
 """The figure of a study over Byzantine ranks: each screen's error under the worst attack, and the count that broke it.
 
 Unlike the table, it scores all honest ranks of each run, and compares them with the same ranks without attack. Each
-count gets a verdict by the definition of harm in ``results._harm``, whichever metric is drawn.
+count gets a verdict by the definition of harm in ``results.verdict.harm``, whichever metric is drawn.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dmtl._inputs.text import escape_controls
 from dmtl.core.errors import ConfigError, DmtlError
-from dmtl.experiment._defence.byzantine_count import parse_count
-from dmtl.experiment._stored_code import admit_stored_code
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan_for_runner
 from dmtl.formats.studies import GRID_FILE
-from dmtl.places import guard_imports
-from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT
-from dmtl.results._harm import is_rise_evident, judge_seeds
-from dmtl.results._metric import WORSE_THAN_ALONE_RATIO
+from dmtl.inputs.places import guard_imports
+from dmtl.inputs.text import escape_controls
+from dmtl.planner.plan import plan_for_runner
 from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
-from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
+from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT
+from dmtl.results.scores.formatting import wrap_to_terminal
+from dmtl.results.scores.metric import WORSE_THAN_ALONE_RATIO
+from dmtl.results.verdict.harm import is_rise_evident, judge_seeds
+from dmtl.settings.byzantine_count import parse_count
+from dmtl.settings.config import parse_config
+from dmtl.settings.stored_code import admit_stored_code
 from dmtl.study._comparison import describe_capacity
 from dmtl.study._harm import find_unattacked_ranks, judge_harm
 from dmtl.study._plots._charts import Chart, Sweep

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import ConfigError
-from dmtl.results.report.reader import RankRun, Run
-from dmtl.results.timeline import read_timings
+from dmtl.inputs.text import escape_controls, join_first_items
+from dmtl.results.scores.reader import RankRun, Run
+from dmtl.results.storage.timeline import read_timings
 
 PHASES = ("computing", "screening", "waiting", "evaluating")
 _MAX_WARM_UP_SHARE = 0.25

@@ -13,8 +13,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
 from dmtl.results.report._canvas import PAPER_STYLE, WIDTHS, add_legend, make_panels, style_axes
 from dmtl.results.report.figures import COLOURS
-from dmtl.results.report.formatting import wrap_to_terminal
-from dmtl.results.report.reader import Run, read_run
+from dmtl.results.scores.formatting import wrap_to_terminal
+from dmtl.results.scores.reader import Run, read_run
 from dmtl.runtime.observers import issue_warnings
 from dmtl.study._cells import SCALING_ADVICE
 from dmtl.study._plots._charts import Chart

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError, DmtlError
-from dmtl.experiment._stored_code import ConsentError, admit_stored_code
 from dmtl.formats.releases import is_other_release
 from dmtl.formats.studies import GRID_FILE
-from dmtl.places import guard_imports
+from dmtl.inputs.places import guard_imports
+from dmtl.inputs.text import join_first_items
 from dmtl.results.report._canvas import WIDTHS, add_legend, make_panels, set_log_scale, style_axes
 from dmtl.results.report.figures import COLOURS
-from dmtl.results.report.formatting import wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
+from dmtl.results.scores.formatting import wrap_to_terminal
+from dmtl.settings.stored_code import ConsentError, admit_stored_code
 from dmtl.study._plots._arrival import MAX_DISTANCE, Arrival, load_arrival, measure_arrival, store_arrival
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records

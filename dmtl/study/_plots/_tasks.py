@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dmtl._inputs.text import escape_controls, join_first_items
 from dmtl.core.errors import ConfigError
+from dmtl.inputs.text import escape_controls, join_first_items
 from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
-from dmtl.results.report.formatting import format_number, shorten_name, wrap_to_terminal
 from dmtl.results.report.lettering import escape_label
+from dmtl.results.scores.formatting import format_number, shorten_name, wrap_to_terminal
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import MAX_PANELS, MAX_TICK_LABELS, Records
 from dmtl.study._results import COST_METRICS, Ranks, Result

@@ -12,25 +12,25 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl._inputs.files import read_text
-from dmtl._inputs.text import add_nodes
 from dmtl.core.errors import DmtlError
 from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.core.node import NodeState
 from dmtl.core.types import Algorithm, Mat, Vec
-from dmtl.experiment._stored_code import list_import_paths
-from dmtl.experiment.plan import Plan
-from dmtl.experiment.saved_models import read_models
-from dmtl.experiment.user_code import guard_imports
+from dmtl.inputs.files import read_text
+from dmtl.inputs.text import add_nodes
 from dmtl.network.generators.common import name_nodes
-from dmtl.results.folder import open_atomically, to_json_value, translate_write_errors
+from dmtl.planner.common.saved_models import read_models
+from dmtl.planner.plan import Plan
 from dmtl.results.recorder import collect_diagnostics
-from dmtl.results.report.hindsight import refuse_code
-from dmtl.results.report.metrics import compute_series
-from dmtl.results.report.reader import Run
+from dmtl.results.scores.hindsight import refuse_code
+from dmtl.results.scores.reader import Run
+from dmtl.results.storage.folder import open_atomically, to_json_value, translate_write_errors
+from dmtl.results.verdict.metrics import compute_series
 from dmtl.runtime._node_batches import States
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer, TrustLog
+from dmtl.settings.stored_code import list_import_paths
+from dmtl.settings.user_code import guard_imports
 
 CURVES_FOLDER = "curves"
 """The folder in which a study has a file for each run."""

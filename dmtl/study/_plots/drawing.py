@@ -16,13 +16,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.text import escape_csv_cell, join_first_items
 from dmtl.core.arrays import Vec
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
-from dmtl.results._metric import METRIC_SYNONYMS, choose_default_metric
-from dmtl.results._sampled_rows import SAMPLED_ROWS, describe_samples
-from dmtl.results.folder import to_json_value
+from dmtl.inputs.text import escape_csv_cell, join_first_items
 from dmtl.results.report._canvas import (
     ALONE_LINE,
     PAPER_STYLE,
@@ -38,11 +35,14 @@ from dmtl.results.report._canvas import (
     style_axes,
 )
 from dmtl.results.report.figures import COLOURS, MAX_DRAWN_VALUE, RED, STYLES, name_metric_for_axis
-from dmtl.results.report.formatting import shorten_name
 from dmtl.results.report.lettering import escape_label
-from dmtl.results.report.metrics import METRICS
-from dmtl.results.report.reader import RankRun, Run
 from dmtl.results.report.trust_map import FEW_RANKS, TRUST_LABEL, draw_trust, make_trust_colour_map
+from dmtl.results.scores.formatting import shorten_name
+from dmtl.results.scores.metric import METRIC_SYNONYMS, choose_default_metric
+from dmtl.results.scores.reader import RankRun, Run
+from dmtl.results.scores.sampled_rows import SAMPLED_ROWS, describe_samples
+from dmtl.results.storage.folder import to_json_value
+from dmtl.results.verdict.metrics import METRICS
 from dmtl.study._figures import has_common_unit
 from dmtl.study._plots._task_order import order_members
 from dmtl.study._plots.course import MAX_DRAWN_FEATURES, MAX_DRAWN_RANKS, Course, Member, RedrawnCourse, align_curves

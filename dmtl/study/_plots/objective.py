@@ -18,10 +18,10 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mat
-from dmtl.experiment.plan import Plan
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import find_builtin_method
 from dmtl.network.spectrum import Laplacian
+from dmtl.planner.plan import Plan
+from dmtl.settings.registry import BUILTIN
+from dmtl.settings.specs import find_builtin_method
 from dmtl.tasks.linear import LinearTask
 
 _PENALTIES: dict[str, Any] = {

@@ -24,19 +24,19 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl._inputs.text import join_first_items
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.families import is_screened_variant
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.experiment.settings import normalise_specs
-from dmtl.experiment.user_code import guard_imports
 from dmtl.formats.migration import migrate_settings
 from dmtl.formats.releases import is_other_release
-from dmtl.results.report.hindsight import refuse_code
-from dmtl.results.report.metrics import measure_late_loss_change
-from dmtl.results.report.reader import Run
+from dmtl.inputs.text import join_first_items
+from dmtl.planner.plan import plan_for_runner
+from dmtl.results.scores.hindsight import refuse_code
+from dmtl.results.scores.reader import Run
+from dmtl.results.verdict.metrics import measure_late_loss_change
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import parse_config
+from dmtl.settings.families import is_screened_variant
+from dmtl.settings.settings import normalise_specs
+from dmtl.settings.user_code import guard_imports
 from dmtl.study._plots.course import (
     CURVES_FOLDER,
     Course,

@@ -13,10 +13,10 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.node import Node
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component
-from dmtl.experiment.specs import make_from_spec, parse_spec
 from dmtl.network.topology import Topology
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.registry import find_component
+from dmtl.settings.specs import make_from_spec, parse_spec
 from dmtl.study.published import _mnist
 from dmtl.study.published._published import Figure, Published
 from dmtl.study.published.ios_mnist import make_budget_setting

@@ -20,11 +20,11 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Attack, Mat, Mixed, Screen, Vec, View
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component
-from dmtl.experiment.specs import get_setting_types, make_from_spec
 from dmtl.network.topology import Topology
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
+from dmtl.settings.registry import find_component
+from dmtl.settings.specs import get_setting_types, make_from_spec
 from dmtl.study.published import _mnist
 from dmtl.study.published._published import Figure, Published
 

@@ -15,8 +15,8 @@ from dmtl.algorithms.coupled._last_messages import (
     update_last_messages,
 )
 from dmtl.algorithms.coupled.model_propagation import ModelPropagation
-from dmtl.experiment.registry import find_component, list_component_names
 from dmtl.screens.median import Median
+from dmtl.settings.registry import find_component, list_component_names
 from tests.support.networks import mixer, network, quadratics
 
 

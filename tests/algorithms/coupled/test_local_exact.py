@@ -8,9 +8,9 @@ import pytest
 
 import dmtl
 from dmtl.data import Dataset
-from dmtl.experiment.config import to_toml
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.plan import plan_for_runner
 from dmtl.runtime.runner import Runner
+from dmtl.settings.config import to_toml
 from dmtl.tasks import LeastSquares, Logistic
 from tests.support import commands
 

@@ -22,8 +22,8 @@ from dmtl.algorithms.coupled._privacy import (
 from dmtl.algorithms.coupled.coordinate_descent import PrivateCoordinateDescent
 from dmtl.core.types import Needs
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.registry import find_component
 from tests.support.commands import dmtl
 from tests.support.networks import network
 

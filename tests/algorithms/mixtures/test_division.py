@@ -14,12 +14,12 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Halving, Smooth
 from dmtl.data.pool import Dataset
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.gate_cap_anchor import GateCapAnchor
 from dmtl.screens.loss_weighted import LossWeighted
 from dmtl.screens.ubar import UBAR
+from dmtl.settings.config import parse_config
 from dmtl.tasks.logistic import Logistic
 from tests.support.networks import network, quadratics
 

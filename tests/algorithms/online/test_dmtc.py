@@ -13,12 +13,12 @@ from dmtl.algorithms.online.dmtc_joint import DMTCJoint, learn_relation, make_fi
 from dmtl.attacks.sign_flip import SignFlip
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import evaluate_schedule
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.weights import metropolis
-from dmtl.results.report.hindsight import compute_minimum_loss, pool_tasks
+from dmtl.planner.plan import plan
+from dmtl.results.scores.hindsight import compute_minimum_loss, pool_tasks
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
+from dmtl.settings.config import parse_config
 from dmtl.tasks.many import Many
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.peers import coupled, models, similarity

@@ -11,9 +11,9 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Needs
 from dmtl.data.synthetic import Synthetic
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 DATA = "synthetic:shape=low-rank,features=6,rank=2,classes=2,rows=100,noise=0"
 BASE = {"data": DATA, "task": "hinge", "stream": 1, "seed": 2, "test": 0.1, "standardise": False, "rounds": 100}

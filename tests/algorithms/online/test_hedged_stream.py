@@ -13,14 +13,14 @@ from dmtl.algorithms.online._filters import Filters, NewRows
 from dmtl.algorithms.online._hedged_stream import AloneOnStream, HedgedStream
 from dmtl.core.loop import Stop
 from dmtl.data.collective import Collective
-from dmtl.experiment._alone import score_baseline
-from dmtl.experiment.accepted import list_supported_options
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.settings import merge_options
 from dmtl.formats.host_files import HostFiles
-from dmtl.results.checkpoints import Checkpointer, Saved, flatten_to_arrays, make_checkpoint
-from dmtl.results.report.reader import read_run
+from dmtl.planner.derived.accepted import list_supported_options
+from dmtl.planner.methods.alone import score_baseline
+from dmtl.results.scores.reader import read_run
+from dmtl.results.storage.checkpoints import Checkpointer, Saved, flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
+from dmtl.settings.settings import merge_options
 from dmtl.study._references import make_baseline_config
 from tests.algorithms.online.test_online_bound import build_task, follow
 from tests.support.commands import dmtl as run_command
@@ -351,7 +351,7 @@ def test_auto_learns_alone_again_only_if_its_rows_are_not_those_of_the_baseline(
     settings = {"data": RUN["data"], "ranks": 4, "stream": 2, "rounds": 5} | settings
     expected = dmtl.simulate("complete", algorithm="dmtc", **settings)
     if not is_followed:
-        monkeypatch.delattr("dmtl.experiment._alone._follow_stream")
+        monkeypatch.delattr("dmtl.planner.methods.alone._follow_stream")
     result = dmtl.simulate("complete", algorithm="auto", **settings)
     np.testing.assert_allclose(result.summary()["alone"], expected.summary()["alone"])
     assert re.search(r"learning alone: [\d.]+", repr(expected))[0] in repr(result)

@@ -10,7 +10,7 @@ import pytest
 from dmtl.algorithms.online.resilient_mtl import ResilientMTL
 from dmtl.core.mailbox import Mailbox, make_silence_marker
 from dmtl.core.types import View
-from dmtl.results.checkpoints import flatten_to_arrays
+from dmtl.results.storage.checkpoints import flatten_to_arrays
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.resilient import Oracle, Rows, Setting, drag, nodes, pulse

@@ -3,8 +3,8 @@
 import pytest
 
 import dmtl
-from dmtl.experiment.config import parse_config
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 
 def plan(algorithm="resilient-mtl", **settings):

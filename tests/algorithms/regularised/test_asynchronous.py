@@ -8,10 +8,10 @@ import pytest
 from dmtl.algorithms.penalties.intercepts import exclude_intercepts
 from dmtl.algorithms.regularised import _asynchronous
 from dmtl.core.errors import CompatibilityError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 RANKS = 5
 BASE = {"data": "synthetic:shape=low-rank,features=6,rank=2,rows=30", "ranks": RANKS, "topology": "ring", "seed": 1}

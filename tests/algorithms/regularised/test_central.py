@@ -17,7 +17,7 @@ from dmtl.algorithms.regularised.central_pnopt import CentralPNOPT, build_bfgs
 from dmtl.algorithms.regularised.central_sparsa import CentralSpaRSA
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.experiment.registry import find_component
+from dmtl.settings.registry import find_component
 from tests.support.networks import Quadratic, network, quadratics
 from tests.support.shortcuts import make_graph_info
 

@@ -23,8 +23,8 @@ from dmtl.algorithms.regularised.robust_mtl import RMTFL, RobustMTL
 from dmtl.algorithms.regularised.smtl import SMTL
 from dmtl.algorithms.regularised.trace_norm import TraceNorm
 from dmtl.algorithms.wrappers.certified import Certified
-from dmtl.experiment.specs import describe_as_spec, make_from_spec, parse_spec
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.specs import describe_as_spec, make_from_spec, parse_spec
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.shortcuts import make_graph_info
 

@@ -9,8 +9,8 @@ from dmtl.algorithms.penalties.penalty import Summed
 from dmtl.algorithms.regularised._replicated import make_replicated
 from dmtl.algorithms.regularised.central import CentralFISTA, CentralISTA
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.registry import find_component
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.registry import find_component
 from tests.algorithms.test_penalties import of
 from tests.support.networks import GRAPHS, network, quadratics
 from tests.support.shortcuts import make_graph_info

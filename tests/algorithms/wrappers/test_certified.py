@@ -23,10 +23,10 @@ from dmtl.algorithms.regularised.central import CentralFISTA, Problem, make_prob
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
 from dmtl.cli.start import start_run
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.termination import parse_stop
+from dmtl.planner.common.termination import parse_stop
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.networks import GRAPHS, Quadratic, network, quadratics
 from tests.support.runs import unpacked
 from tests.support.shortcuts import make_graph_info

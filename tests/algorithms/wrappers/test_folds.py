@@ -8,13 +8,13 @@ from dmtl.algorithms.wrappers._folds import descend_path
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.experiment._tuning_folds import assign_folds
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.termination import FOLD_TRIAL_STOP
+from dmtl.planner.building.tuning_folds import assign_folds
+from dmtl.planner.common.termination import FOLD_TRIAL_STOP
+from dmtl.planner.plan import plan
 from dmtl.results.report._tuning_figure import draw_searches
-from dmtl.results.report.reader import read_run
+from dmtl.results.scores.reader import read_run
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.commands import dmtl as cli
 
 SMALL = {"data": "synthetic:rows=20,features=4", "ranks": 3, "topology": "complete"}

@@ -9,11 +9,11 @@ import pytest
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.wrappers.personal import Personal, Shared
 from dmtl.core.random import Purpose, make_rng
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.network.weights import metropolis
-from dmtl.results.checkpoints import flatten_to_arrays, make_checkpoint
+from dmtl.planner.plan import plan
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from dmtl.tasks.mlp import MLP
 from tests.support.networks import network
 from tests.support.small_data import data, differences, point

@@ -16,7 +16,7 @@ from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
 from dmtl.data import Dataset
-from dmtl.results._advice import advise_if_worse_than_alone
+from dmtl.results.verdict.advice import advise_if_worse_than_alone
 from dmtl.runtime.runner import Runner
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands

@@ -15,8 +15,8 @@ from dmtl.algorithms.wrappers._personalised import geometry
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core._decision import Notice
-from dmtl.experiment._checked_run import get_decision_log
-from dmtl.experiment.specs import make_from_spec
+from dmtl.planner.checked_run import get_decision_log
+from dmtl.settings.specs import make_from_spec
 from tests.support.mixed import LOSSES, build, draw_rows
 
 
@@ -66,7 +66,7 @@ def test_screen_auto_personalises_embeddings(features):
 
 @pytest.mark.parametrize("max_entries", [1000, 10**6])
 def test_sparse_rows_that_fit_no_array_keep_their_former_plan(max_entries, monkeypatch, tmp_path):
-    monkeypatch.setattr("dmtl.experiment._planner.personalising.MAX_DENSE_ENTRIES", max_entries)
+    monkeypatch.setattr("dmtl.planner.choices.personalising.MAX_DENSE_ENTRIES", max_entries)
     lines = (f"{row % 7 / 3} qid:{row % 4} {row + 1}:1 1100:{row % 3}" for row in range(40))
     (tmp_path / "rows.svm").write_text("\n".join(lines))
     settings = {"data": str(tmp_path / "rows.svm"), "topology": "complete", "algorithm": "laplacian", "screen": "auto"}

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from dmtl.algorithms.consensus.census import Census, decode_reports
 from dmtl.core.mailbox import make_inbox
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
-from dmtl.experiment.recovery import choose_failure_handling
 from dmtl.formats.host_files import HostFiles
-from dmtl.results.checkpoints import Checkpointer, Saved
+from dmtl.planner.derived.recovery import choose_failure_handling
+from dmtl.planner.plan import plan
+from dmtl.results.storage.checkpoints import Checkpointer, Saved
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.deaths import Death, with_deaths
 
 

@@ -10,11 +10,11 @@ import pytest
 from dmtl.cli.start import start_run
 from dmtl.core.loop import Stop
 from dmtl.data.synthetic import Synthetic
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
 from dmtl.formats.host_files import HostFiles
-from dmtl.results.checkpoints import Checkpointer, Saved
+from dmtl.planner.plan import plan
+from dmtl.results.storage.checkpoints import Checkpointer, Saved
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.runs import unpacked
 
 BASE = {"data": "synthetic:rows=30,features=4", "ranks": 4, "stream": 3, "seed": 2, "algorithm": "local:step_size=0.1"}

@@ -13,9 +13,9 @@ from dmtl import Algorithm, simulate
 from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.plan import plan
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 from tests.support.networks import quadratics
 
 EXAM = {

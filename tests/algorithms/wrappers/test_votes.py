@@ -13,11 +13,11 @@ from dmtl.algorithms.consensus.typical import SPREAD, compute_robust_maximum
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.algorithms.wrappers.voted import search_path
 from dmtl.core.types import Attack
-from dmtl.experiment.config import parse_config
-from dmtl.experiment.nodes import compute_common_smoothness
-from dmtl.experiment.plan import plan
-from dmtl.experiment.termination import MIN_FIXED_ROUNDS, describe_unconverged
+from dmtl.planner.building.nodes import compute_common_smoothness
+from dmtl.planner.common.termination import MIN_FIXED_ROUNDS, describe_unconverged
+from dmtl.planner.plan import plan
 from dmtl.runtime.simulated import run_nodes
+from dmtl.settings.config import parse_config
 
 RANKS, WILD = 6, 2
 SILENT = [{"ranks": [WILD], "attack": "silent"}]

@@ -15,7 +15,7 @@ from dmtl import load, simulate
 from dmtl.algorithms import Diffusion
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.types import Algorithm, Method
-from dmtl.experiment.plan import plan_for_runner
+from dmtl.planner.plan import plan_for_runner
 from tests.contracts.test_observing import FAULTS, RUN, run, stack_models
 from tests.support.networks import quadratics
 

@@ -1,0 +1,1 @@
+"""The methods among which ``auto`` chooses, apart from the one for streams."""

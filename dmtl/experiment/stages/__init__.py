@@ -1,1 +1,0 @@
-"""The three stages of a plan: network, data and method."""

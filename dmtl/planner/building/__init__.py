@@ -1,0 +1,1 @@
+"""Build the task and the node of each rank."""

@@ -1,0 +1,137 @@
+"""Decide whether ``laplacian`` learns its coupling strength, and whether that of a method is left to the data."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dmtl.algorithms.coupled.laplacian import Laplacian, has_auto_strength
+from dmtl.core._component import has_declared_value
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
+from dmtl.core._needs import Sharing
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Method, Task
+from dmtl.planner.choices.personalising import MAX_FEATURES, PERSONALISABLE_LOSSES
+from dmtl.planner.choices.solvers import has_batches
+from dmtl.planner.common.decisions import DecisionLog
+from dmtl.planner.common.termination import MIN_FIXED_ROUNDS
+from dmtl.planner.screening.auto_screen import is_screen_auto
+from dmtl.planner.stages.situation import RunFacts
+from dmtl.settings.config import Config
+from dmtl.settings.specs import describe_as_spec
+from dmtl.tasks.linear import LinearTask
+
+ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
+"""The losses with which the strength can be learnt. On count data, learning has not beaten a fixed strength."""
+_ESTIMATED_METHODS = (
+    *("dada", "ditto", "dmtrl", "hierarchical", "laplacian", "mean-regularised", "mocha", "network-lasso", "pmtl"),
+    *("relationship", "amtl", "collaborative", "dinuzzo", "laplacian-diffusion", "pfedme"),
+)
+_STRENGTH_SETTING = METHOD_PREFIX + "strength"
+_DEFAULT_RIDGE = 1e-3
+"""The l2 of the linear losses. Built tasks and stored settings have it whether or not the user has stated it."""
+
+
+def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[DecisionLog, Method]:
+    """Let an unstated strength of 'laplacian' be ``auto``, and replace this value by 1 if the run cannot learn it.
+
+    A run that learns its strength drops ``--tune``, and gets a default number of rounds if messages may be late or
+    lost.
+    """
+    if not isinstance(method, Laplacian):
+        return log, method
+    if has_auto_strength(method):
+        if obstacle := find_obstacle_to_learning(log.config, facts):
+            reason = f"'laplacian' takes strength=1 in place of auto, which {obstacle}."
+            return log.change_method(method, [Decision(_STRENGTH_SETTING, 1.0, reason, Notice.WARNING)])
+    elif _is_left_to_auto(log, method, facts):
+        reason = "'laplacian' learns its strength; laplacian:strength=1 keeps it fixed."
+        log, method = log.change_method(method, [Decision(_STRENGTH_SETTING, "auto", reason, Notice.LOG)])
+    else:
+        return log, method
+
+    log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
+    config = log.config
+    if config.tune:
+        log = log.decide("tune", "", "strength=auto learns both the strength and the ridge.")
+    if not (config.rounds or config.stop) and (config.time_varying or facts.network.conditions.incomplete):
+        log = log.decide("rounds", MIN_FIXED_ROUNDS, "ranks need more rounds if some messages do not arrive.")
+    return log, method
+
+
+def warn_of_ignored_ridge(method: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
+    """Return a warning if a setting makes the method learn its ridge, and the loss or a given task states another."""
+    if has_auto_strength(method):
+        learner = "laplacian:strength=auto"
+        alternative = "laplacian:strength=1"
+    elif config.algorithm["name"] == "local" and getattr(method, "best", False):
+        learner = "local:best=true"
+        alternative = "local"
+    elif config.algorithm["name"] == "hedged-stream":
+        learner = "hedged-stream"
+        alternative = "resilient-mtl"
+    else:
+        return []
+    ridge = _find_own_ridge(config, tasks)
+    if ridge is None:
+        return []
+    return [f"{learner!r} learns its own ridge, so l2={ridge} has no effect on its models. {alternative!r} uses it."]
+
+
+def _find_own_ridge(config: Config, tasks: Sequence[Task]) -> float | None:
+    """Return a ridge of the loss or of a given task that is a number other than the default, or None."""
+    ridges = [config.task.get("l2")] if config.task and config.task["name"] in PERSONALISABLE_LOSSES else []
+    # A task with a solution has chosen its ridge itself, by l2=auto.
+    ridges += [task.settings.l2 for task in tasks if isinstance(task, LinearTask) and task.solution is None]
+    return next((ridge for ridge in ridges if ridge not in (None, "auto", _DEFAULT_RIDGE)), None)
+
+
+def is_unstated(log: DecisionLog, method: Method, setting: str) -> bool:
+    """Return whether a method has this setting, and the user has given it no value, not even the default one."""
+    is_declared = hasattr(method, setting) and has_declared_value(method, setting)
+    return is_declared and log.find_stated_value(METHOD_PREFIX + setting) is None
+
+
+def is_left_to_estimate(log: DecisionLog, method: Method) -> bool:
+    """Return whether the strengths of a planned method are to be estimated: none is stated, learnt or tuned."""
+    config = log.config
+    if config.algorithm["name"] not in _ESTIMATED_METHODS or method._sharing is Sharing.SIGNED_MODELS:
+        return False
+    tuned_settings = {part.partition("=")[0].strip() for part in config.tune.split(",")}
+    if config.stream or tuned_settings & {"auto", "strength", "delta", *method.strengths}:
+        return False
+    return all(is_unstated(log, method, setting) for setting in method.strengths)
+
+
+def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bool:
+    """Return whether the run can learn the strength, and has no setting that belongs to a fixed objective.
+
+    Such settings are those of 'laplacian' itself, ``--tune``, ``--start-from``, a ridge and mini-batches.
+    """
+    config = log.config
+    if method != Laplacian() or not is_unstated(log, method, "strength") or config.tune or config.start_from:
+        return False
+    if log.find_stated_for_component("task", "l2") not in (None, "auto") or _find_own_ridge(config, facts.tasks):
+        return False
+    topology = facts.network.topology
+    is_defended = is_screen_auto(config) or config.personalise
+    if is_defended and all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):
+        return False  # The median of only three models is a poor centre, and a fixed strength does better on a ring.
+    return not (has_batches(config, facts.tasks) or find_obstacle_to_learning(config, facts))
+
+
+def find_obstacle_to_learning(config: Config, facts: RunFacts) -> str:
+    """Return a clause that says why a run cannot learn its strength, or an empty string."""
+    is_loss_supported = (config.task or {}).get("name") in ADAPTIVE_LOSSES
+    feature_count = facts.features
+    if facts.tasks:
+        tasks = facts.tasks
+        rows = [task._get_observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
+        is_loss_supported = all(table is not None and table.family != "poisson" for table in rows)
+        feature_count = rows[0].x.shape[1] if rows[0] else 0
+    obstacles = {
+        f"needs one of the losses {', '.join(ADAPTIVE_LOSSES)}": not is_loss_supported,
+        "needs all rows at once, whereas --stream shows only the newest": config.stream,
+        "needs whole models, whereas --private withholds layers": config.private,
+        f"takes at most {MAX_FEATURES:,} features": feature_count > MAX_FEATURES,
+    }
+    return next((text for text, is_present in obstacles.items() if is_present), "")

@@ -1,0 +1,1 @@
+"""The screen that a ``Plan`` gets, its guarantee, and the attacks on sealed messages."""

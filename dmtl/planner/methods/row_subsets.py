@@ -1,0 +1,233 @@
+"""Divide the rows of each rank into the subsets of a mixed model: the complete rows, and the folds.
+
+Theory of operation
+-------------------
+An imputed value is good enough for prediction, but it is a measurement error when effects are estimated: if a
+confounder is imputed, its effect is attributed to the treatment. So the effects are estimated from the complete rows.
+They are unbiased if missingness does not depend on a row's target, given its features.
+
+A fold keeps the agreed scale of the columns and the imputed values. Everything else, from the local baseline model to
+the screen, sees only the fold's training rows.
+
+A summary holds the sufficient statistics of some rows. A site with a minimum count keeps its private rows out of all
+its summaries; see ``methods.summed_rows``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from typing import Any
+
+import numpy as np
+
+from dmtl.algorithms.auto.mixed_model.subsets import Subset, TestRows
+from dmtl.core._observations import Observations
+from dmtl.core._summary import Summary
+from dmtl.core.arrays import Mask, Vec
+from dmtl.data.pool import Dataset, RowValues
+from dmtl.data.sparse import is_sparse
+from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
+from dmtl.planner.methods.folds import assign_folds
+from dmtl.planner.methods.summed_rows import Labels, SummedRows, align_to_rows, list_training_rows
+from dmtl.stats.mixed.own_task import OwnTask, make_own_tasks, make_tasks_from_sums
+from dmtl.stats.mixed.pooled import fit_pooled
+from dmtl.stats.mixed.summary import Design, summarise_least_squares
+
+
+def make_subsets(
+    plan: Plan, full_subset: Subset, needs_complete_rows: bool, fold_count: int, summed_rows: Mapping[int, SummedRows]
+) -> list[Subset]:
+    """Return ``full_subset``, followed by the subset of complete rows and the subsets of the folds, if requested.
+
+    ``summed_rows`` has the ranks that send summaries under a minimum count.
+    """
+    shared_rows = {rank: rows.is_shared for rank, rows in summed_rows.items() if not rows.is_shared.all()}
+    full_subset.substitutes = {**_make_tasks(plan, shared_rows, full_subset.design)}
+    subsets = [full_subset]
+    if needs_complete_rows:
+        subsets.append(_make_complete_subset(plan, full_subset, summed_rows))
+    if fold_count:
+        subsets += _make_folds(plan, full_subset.design, fold_count, summed_rows)
+    return subsets
+
+
+def _make_tasks(plan: Plan, rows: Mapping[int, Mask], design: Design) -> dict[int, OwnTask]:
+    """Return the local task of some training ``rows`` of each of these ranks."""
+    tasks: list[Any] = [plan.task.build(_take_rows(plan.dataset(rank), mask, ~mask)) for rank, mask in rows.items()]
+    return dict(zip(rows, make_own_tasks(tasks, design), strict=True)) if tasks else {}
+
+
+def _make_complete_subset(plan: Plan, full_subset: Subset, summed_rows: Mapping[int, SummedRows]) -> Subset:
+    """Return the subset of the complete rows."""
+    design = full_subset.design._replace(has_filled_gaps=False)
+    subset = Subset("complete", design, dict(full_subset.own_tasks), dict(full_subset.substitutes))
+    complete_rows = dict[int, Mask]()
+    for rank in full_subset.own_tasks:
+        x: Any = get_datasets(plan).get_unscaled_data(rank).x
+        is_complete = ~np.isnan(x.toarray() if is_sparse(x) else x).any(axis=1)
+        if is_complete.all():
+            continue
+        data = plan.dataset(rank)
+        is_complete = align_to_rows(plan, rank, is_complete, len(data.y))
+        if site := summed_rows.get(rank):
+            is_complete &= site.is_shared & (site.is_incomplete is not None)
+        subset.substitutes.pop(rank, None)
+        if (data.weights.train[is_complete] if data.weights else is_complete).any():
+            complete_rows[rank] = is_complete
+        else:
+            subset.substitutes[rank] = None
+    subset.own_tasks |= _make_tasks(plan, complete_rows, design)
+    return subset
+
+
+def _make_folds(plan: Plan, design: Design, fold_count: int, summed_rows: Mapping[int, SummedRows]) -> list[Subset]:
+    """Return the subset of each fold. Private rows are predicted like any others, but no fold learns from them."""
+    ranks = get_datasets(plan).ranks
+    private_rows = {rank: ~rows.is_shared for rank, rows in summed_rows.items()}
+    folds = assign_folds(plan, fold_count, summed_rows)
+    fold_labels = [folds[list_training_rows(plan, rank)] for rank in ranks]
+    subsets = [Subset("fold", design) for _ in range(fold_count)]
+    if design.has_noise and not (plan.pool.classes or plan.pool.is_nested):
+        sums = [
+            _FoldSums(plan, rank, rank_folds, private_rows.get(rank), fold_count)
+            for rank, rank_folds in zip(ranks, fold_labels, strict=True)
+        ]
+        for fold, subset in enumerate(subsets):
+            own_tasks = make_tasks_from_sums([rank_folds.sum_other_folds(fold) for rank_folds in sums], design)
+            subset.own_tasks = dict(zip(ranks, own_tasks, strict=True))
+            subset.test_rows = {
+                rank: partial(rank_folds.take_test_rows, fold) for rank, rank_folds in zip(ranks, sums, strict=True)
+            }
+        return subsets
+    settings = plan.task  # The plan keeps the subsets, so their functions must not keep the plan.
+    datasets = dict(zip(ranks, map(plan.dataset, ranks), strict=True))
+    aligned_labels = {
+        rank: align_to_rows(plan, rank, rank_folds, len(datasets[rank].y))
+        for rank, rank_folds in zip(ranks, fold_labels, strict=True)
+    }
+
+    def build_fold_task(rank: int, fold: int) -> tuple[Dataset, Any]:
+        is_test = aligned_labels[rank] == fold
+        data = _take_rows(datasets[rank], ~(is_test | private_rows.get(rank, False)), is_test)
+        return data, settings.build(data)
+
+    def take_test_rows(rank: int, fold: int) -> TestRows:
+        data, task = build_fold_task(rank, fold)
+        return TestRows(unscale_test_targets(data), list_test_weights(data), task.predictions)
+
+    for fold, subset in enumerate(subsets):
+        own_tasks = make_own_tasks([build_fold_task(rank, fold)[1] for rank in ranks], design)
+        subset.own_tasks = dict(zip(ranks, own_tasks, strict=True))
+        subset.test_rows = {rank: partial(take_test_rows, rank, fold) for rank in ranks}
+    return subsets
+
+
+class _FoldSums:
+    """The sufficient statistics of each fold of a least-squares task.
+
+    Each fold is summed once, and the training statistics of a fold are the sum over the other folds.
+    """
+
+    def __init__(self, plan: Plan, rank: int, fold_labels: Labels, is_private: Mask | None, fold_count: int) -> None:
+        task: Any = get_tasks(plan).get(rank)
+        rows: Observations = task._get_observations()
+        row_weights = plan.dataset(rank).weights if plan.pool.weights is not None else None
+        # A task has dropped rows of weight 0.
+        has_weight = row_weights.train > 0 if row_weights else np.ones(len(rows.y), np.bool_)
+        fold_labels = align_to_rows(plan, rank, np.where(fold_labels < 0, fold_count, fold_labels), len(has_weight))[
+            has_weight
+        ]
+        order = np.argsort(fold_labels.astype(np.int8), kind="stable")
+        ends = np.bincount(fold_labels, minlength=fold_count + 1).cumsum().tolist()
+        parts = [order[start:end] for start, end in zip([0, *ends], ends, strict=False)]
+
+        def take_observations(indices: Labels) -> Observations:
+            return Observations(
+                rows.family, rows.x[indices], rows.y[indices], rows.weights[indices], rows.offsets[indices]
+            )
+
+        self._folds = [*map(take_observations, parts)]
+        """The rows of each fold, followed by the rows that are never held out."""
+        disclosed_folds = (
+            self._folds
+            if is_private is None
+            else [take_observations(part[~is_private[has_weight][part]]) for part in parts]
+        )
+        self._summaries = [summarise_least_squares(fold) for fold in disclosed_folds]
+        self._units = plan.units(rank)
+
+    def sum_other_folds(self, fold: int) -> Summary:
+        """Return the sufficient statistics of a fold's training rows, by adding up the other folds.
+
+        Subtracting the fold from the total would leave rounding errors where a column is all zeros.
+        """
+        summaries = self._summaries[:fold] + self._summaries[fold + 1 :]
+        return Summary(*(sum(parts[1:], parts[0]) for parts in zip(*summaries, strict=True)))
+
+    def take_test_rows(self, fold: int) -> TestRows:
+        """Return the held-out rows of a fold, with targets and predictions in the user's units."""
+        rows = self._folds[fold]
+        level, unit = self._units
+        return TestRows(level + unit * rows.y, rows.weights, lambda model: level + unit * (rows.x @ model))
+
+
+def fit_pooled_models(plan: Plan, folds: Sequence[Subset], disclosing_ranks: Collection[int]) -> None:
+    """Fit one model to the pooled rows of the ``disclosing_ranks`` for each fold, and store it in the fold.
+
+    The call is collective. Nothing is fitted if the ranks have different scales, or for classes and counts under a
+    minimum count, since the sums of all steps would determine the rows.
+    """
+    design = folds[0].design
+    if "own" in (plan.config.standardise, plan.config.targets) or (design.hides_rows and not design.has_noise):
+        return
+    steps = count()
+
+    def sum_over_processes(sums: Vec) -> Vec:
+        if not (own_ranks := plan.own):
+            return sums
+        topic = f"sums for the pooled model, step {next(steps)}"
+        payloads = own_ranks.ask(topic, lambda rank: sums.tobytes() if rank == own_ranks.ranks[0] else b"", bytes)
+        vectors: list[Vec] = [np.frombuffer(payload) for payload in payloads if len(payload) == sums.nbytes]
+        total: Vec = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * sums], axis=0)
+        return total
+
+    tables = [[task.rows for rank, task in fold.own_tasks.items() if rank in disclosing_ranks] for fold in folds]
+    # Another process may have sent anything.
+    with suppress(np.linalg.LinAlgError, ArithmeticError), np.errstate(all="ignore"):
+        for fold, model in zip(folds, fit_pooled(tables, design, sum_over_processes), strict=True):
+            fold.pooled = model if np.isfinite(model).all() else None
+
+
+def unscale_test_targets(data: Dataset) -> Vec:
+    """Return the targets of the test rows in the units of the user."""
+    return data.level + data.unit * data.test_y.astype(np.float64)
+
+
+def list_test_weights(data: Dataset) -> Vec:
+    """Return the weights of the test rows."""
+    return data.weights.test.astype(np.float64) if data.weights else np.ones(len(data.test_y))
+
+
+def _take_rows(data: Dataset, is_train: Mask, is_test: Mask) -> Dataset:
+    """Return a data set whose training rows and test rows are two subsets of the training rows of ``data``."""
+
+    def split_values(values: RowValues | None) -> RowValues | None:
+        return values and RowValues(values.train[is_train], values.held, values.train[is_test])
+
+    return replace(
+        data,
+        x=data.x[is_train],
+        y=data.y[is_train],
+        test_x=data.x[is_test],
+        test_y=data.y[is_test],
+        half=None,
+        origin=None,
+        weights=split_values(data.weights),
+        exposure=split_values(data.exposure),
+        # A poison that adds rows leaves the groups as they are.
+        groups=None if data.groups is None else data.groups[np.flatnonzero(is_train) % len(data.groups)],
+    )

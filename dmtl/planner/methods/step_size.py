@@ -1,0 +1,90 @@
+"""The vote by which 'auto' chooses Adam's step size for neural networks, before round 0.
+
+Theory of operation
+-------------------
+All ranks need the same step size, because a neighbour that moves much faster or more slowly cannot be followed. So each
+voter trains briefly with every candidate, and votes for the one that predicts a held-out part of its training rows
+best. A ballot can only name a candidate, and the median of the ballots lies between honest ballots if most voters are
+honest.
+
+The result becomes an ordinary setting of the stored run, so a resumed run does not vote again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from statistics import median_low
+
+import numpy as np
+
+from dmtl.algorithms.auto.median_pull.method import ADAM_STEP_SIZE
+from dmtl.algorithms.auto.median_pull.record import bound_losses
+from dmtl.algorithms.auto.median_pull.validated_pull import split_for_trial
+from dmtl.algorithms.local_steps.steps import Moments, run_adam
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.types import Vec
+from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
+from dmtl.tasks.rows import NetworkTask
+
+STEP_SIZES = (ADAM_STEP_SIZE, 0.003, 0.007, 0.015)
+_TRIAL_STEPS = 100
+_TRIAL_STEP_FACTOR = 2
+"""A trial multiplies the candidate step size by this factor, because a trial is much shorter than the run."""
+_HELD_OUT_SHARE = 0.2
+_MAX_VOTERS = 25
+
+
+def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
+    """Return the step size that up to 25 random ranks choose by vote. With several processes the call is collective."""
+    rank_count = plan.topology.size
+    voters = make_rng(plan.config.seed, Purpose.INIT, rank_count).permutation(rank_count)[:_MAX_VOTERS].tolist()
+    tasks = get_tasks(plan)
+    tasks.get(get_datasets(plan).ranks[0])  # This gathers the common scale, so processes without voters must join.
+
+    def fill_ballot(rank: int) -> list[Vec]:
+        ballot = np.zeros(len(STEP_SIZES))
+        if rank in voters and (scores := _score_candidates(plan, rank)):
+            ballot[np.argmin(scores)] = 1
+        return [ballot]
+
+    ballots = tasks.allgather("step size", fill_ballot)
+    return count_ballots((ballots[rank][0] for rank in voters), trusts_majority)
+
+
+def count_ballots(ballots: Iterable[Vec], trusts_majority: bool) -> float:
+    """Return the median of the step sizes voted for, or without ``trusts_majority`` the smallest one.
+
+    No majority can raise the smallest vote. A ballot is a one-hot vector over ``STEP_SIZES``, or zeros to abstain.
+    """
+    votes = [STEP_SIZES[int(ballot.argmax())] for ballot in ballots if ballot.any()] or [ADAM_STEP_SIZE]
+    return median_low(votes) if trusts_majority else min(votes)
+
+
+def _score_candidates(plan: Plan, rank: int) -> list[float]:
+    """Return a rank's held-out loss after a short trial of each of the ``STEP_SIZES``.
+
+    The list is empty if the task is not a neural network, or cannot hold out a row.
+    """
+    task = get_tasks(plan).get(rank)
+    if not isinstance(task, NetworkTask):
+        return []
+    config = plan.config
+    initial_model = get_datasets(plan).first_model(rank, task.dim) if config.start_from else None
+    initial_model = np.asarray(
+        task.start(make_rng(config.seed, Purpose.START)) if initial_model is None else initial_model, config.dtype
+    )
+    # A task caches each split of its rows, so the trial splits a copy of the task.
+    training_task, held_out_task, loss_scale = split_for_trial(replace(task), _HELD_OUT_SHARE, initial_model)
+    if not held_out_task.training_rows:
+        return []
+    moments = Moments(np.zeros_like(initial_model), np.zeros_like(initial_model), 0)
+    scores = []
+    for step_size in STEP_SIZES:
+        batch_rng = make_rng(config.seed, Purpose.BATCH, rank) if get_tasks(plan).is_stochastic(task) else None
+        with np.errstate(all="ignore"):  # A trial that diverges gets the worst score.
+            model, _ = run_adam(
+                training_task.grad, initial_model, batch_rng, _TRIAL_STEP_FACTOR * step_size, _TRIAL_STEPS, 0.0, moments
+            )
+            scores.append(float(bound_losses(held_out_task.row_losses(model[None]), loss_scale).mean()))
+    return scores

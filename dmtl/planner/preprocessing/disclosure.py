@@ -1,0 +1,207 @@
+"""The exchange of statistics, under the rules of a ``Gate``, by which a rank with too few rows withholds them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import cache, cached_property, partial
+
+import numpy as np
+
+from dmtl.core._observations import LINEAR_LOSSES
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.types import Mask, Vec
+from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
+from dmtl.data._exposure import blend_exposed_rows, find_rare_columns
+from dmtl.data.pool import Dataset
+from dmtl.data.scale import (
+    Statistics,
+)
+from dmtl.data.sparse import is_sparse
+from dmtl.data.split import (
+    is_training,
+)
+from dmtl.inputs.advice import advise
+from dmtl.inputs.text import quote_names
+from dmtl.planner.checks.data_warnings import get_column_name
+from dmtl.planner.common.caches import bind_weakly
+from dmtl.planner.preprocessing.splitting import SplitRows
+
+Gather = Callable[[], Sequence[Sequence[Vec]]]
+
+
+class DisclosedRows(SplitRows):
+    """Rows whose statistics can be gathered from all ranks."""
+
+    def allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
+        """Gather a statistic of every rank. It is computed here, or received from the process of that rank.
+
+        The statistic of a rank with too few rows is replaced by a placeholder; see ``Gate.mask_numbers``.
+        """
+        rank_arrays = self._defer_allgather(topic, statistic)()
+        # Received arrays are copied, because they may be unaligned, and their sums could then round differently.
+        return [[*map(np.array, array_list)] for array_list in rank_arrays] if self.own else rank_arrays
+
+    def _defer_allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Gather:
+        """Return a function that completes an ``allgather``. The values are sent with the next collective call."""
+
+        def disclose_statistic(rank: int) -> Sequence[Vec]:
+            arrays = statistic(rank)  # Every rank computes it, because that may be a collective call.
+            return arrays if self.can_disclose(rank) else [*map(Gate.mask_numbers, arrays)]
+
+        if self.own is None:
+            return lambda: [disclose_statistic(rank) for rank in range(len(self.rows))]
+        topic = f"{topic}, {self.config.held_out:g}"
+        self.own.send_numbers_ahead(topic, disclose_statistic)
+        return partial(self.own.ask_numbers, topic, disclose_statistic)
+
+    def _send_statistics(
+        self,
+        topic: str,
+        columns: slice,
+        measure_rank: Callable[[int], Statistics],
+        is_measured: Callable[[int], Mask | bool] = lambda rank: True,
+    ) -> Gather:
+        """Queue the statistics of some ``columns``, and return a function that gathers them from all ranks.
+
+        The columns are the features, followed by the target.
+        ``measure_rank`` computes the statistics of a rank, and ``is_measured`` marks the columns for which it has any.
+        Other columns, and those that the rank must not disclose, are sent as NaN.
+        """
+
+        def describe_rank(rank: int) -> Statistics:
+            if self._has_false_scales(rank):
+                return Statistics(*np.full((2, self.pool.x.shape[1] + 1), np.inf)[:, columns])
+            is_disclosed = is_measured(rank)
+            if self._gate.is_active:
+                is_disclosed = is_disclosed & ~self.find_withheld_columns(rank)[columns]
+            return (
+                measure_rank(rank)
+                if is_disclosed is True
+                else Statistics(*np.where(is_disclosed, measure_rank(rank), np.nan))
+            )
+
+        return self._defer_allgather(topic, describe_rank)
+
+    @cached_property
+    def find_withheld_columns(self) -> Callable[[int], Mask]:
+        """A function from a rank to whether it withholds the mean and variance of each feature, and of the target."""
+        return cache(bind_weakly(self._find_rare_columns))
+
+    def _find_rare_columns(self, rank: int) -> Mask:
+        pool = self.pool
+        rows = self.rows[rank]
+        is_rare = np.full(pool.x.shape[1] + 1, not self.can_disclose(rank))
+        row_sets = [rows[is_training(self.parts(rank))]]
+        if pool.folds is not None:  # The sums of two runs differ by those of folds.
+            row_sets += [rows[pool.folds[rows] == fold] for fold in np.unique(pool.folds[rows])]
+        for summed in row_sets:
+            groups = pool.group[summed] if pool.is_nested else None
+            is_rare[:-1] |= find_rare_columns(pool.x[summed], groups, pool.min_count)
+            is_rare[-1:] |= find_rare_columns(pool.y[summed, None], groups, pool.min_count)
+        return is_rare
+
+    def can_disclose(self, rank: int, parameter_count: int = 0) -> bool:
+        """Return whether a local rank has enough rows to disclose a statistic.
+
+        To disclose the sufficient statistics of a model, pass its ``parameter_count``. If the rank has too few
+        rows, ``list_private_notes`` reports that to its site.
+        """
+        if not self._gate.is_active or self._gate.can_disclose(self._count_training_rows(rank), parameter_count):
+            return True
+        self._withheld[rank] = max(parameter_count, self._withheld.get(rank, 0))
+        return False
+
+    @property
+    def guards_models(self) -> bool:
+        """Whether models must not show rows. With an epsilon noise hides them, and no row may change another."""
+        return self.sends_models and self._gate.is_active and not self.config.algorithm.get("epsilon")
+
+    def check_row_count(self, rank: int) -> None:
+        """Raise CompatibilityError if a local rank would send models of fewer rows than the minimum count."""
+        if self.guards_models and not (self.can_disclose(rank) or self.config.force):
+            raise CompatibilityError(
+                f"{self.get_label(rank)!r} has fewer than min_count={self.pool.min_count} training rows, which its "
+                "models would show to its neighbours. Leave that site out"
+                + advise("algorithm", "mixed-model", ", or give {}, with which it only listens")
+                + advise("data.min_count", 1, "; {} lifts this protection")
+                + "."
+            )
+
+    def _blend_exposed_rows(self, data: Dataset, rank: int) -> Dataset:
+        """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
+        if is_sparse(data.x) or (self.config.task or {}).get("name") not in (*LINEAR_LOSSES, "hinge"):
+            return data
+        targets = data.y[:, None] == np.arange(data.classes) if data.classes else data.y[:, None]
+        rng = make_rng(self.config.seed, Purpose.PARTITION, round=2)
+        x = blend_exposed_rows(data.x, targets.astype(np.float64), self.pool.min_count, rng)
+        if find_rare_columns(x, None, self.pool.min_count).any():
+            self.summary_notes[rank] = "has too many rows with rare values to hide them, so its models can show them"
+        elif count := np.count_nonzero((x != data.x).any(axis=1)):
+            self.summary_notes[rank] = (
+                f"trains on {count} of its rows with features averaged over min_count={self.pool.min_count} rows or "
+                "more, lest its models show a row with a rare class or value"
+            )
+        if (self.config.task or {}).get("name") != "least-squares" or data.classes or self.config.stream:
+            return replace(data, x=x)
+        # With its own target a blended row would look like noise. The mean target leaves the gradient as it is.
+        # A stream keeps its targets, because it is scored on these rows.
+        y, is_blended = data.y.astype(np.float64), (x != data.x).any(axis=1)
+        cells = np.unique(x[is_blended], axis=0, return_inverse=True)[1].ravel()
+        y[is_blended] = (np.bincount(cells, y[is_blended]) / np.bincount(cells))[cells]
+        return replace(data, x=x, y=y)
+
+    def list_private_notes(self, ranks: Sequence[int]) -> list[str]:
+        """Return the notes that are shown only at the sites of these local ranks."""
+        notes = []
+        for rank in ranks:
+            if self._gate.is_active and self.can_disclose(rank) and not self.pool.image_shape:
+                *features, is_target_withheld = self.find_withheld_columns(rank)
+                names = [get_column_name(self.pool, int(feature)) for feature in np.flatnonzero(features)]
+                if is_target_withheld and self.config.targets == "common":
+                    names += self.pool.schema.targets if self.pool.schema else ["y"]
+                if names:
+                    notes.append(
+                        f"{self.get_label(rank)!r} sends no mean or variance of {quote_names(sorted({*names}))}, "
+                        f"where fewer than min_count={self.pool.min_count} training rows stand out from the rest"
+                    )
+            if rank in self.summary_notes:
+                notes.append(f"{self.get_label(rank)!r} {self.summary_notes[rank]}")
+            if not self.can_disclose(rank):
+                requirement = (
+                    f"min_count={self.pool.min_count} {'groups of ' if self.pool.is_nested else ''}training rows"
+                )
+                effect = "adds nothing to common statistics"
+            elif rank in self._withheld:
+                requirement = f"{ROWS_PER_PARAMETER} training rows for each of {self._withheld[rank]} parameters"
+                effect = "sends no summary"
+            else:
+                continue
+            notes.append(
+                f"{self.get_label(rank)!r} has fewer than {requirement}, so it {effect}; it still learns from others"
+            )
+        return [*self.pool.private_notes, *notes] if self.ranks[0] in ranks else notes
+
+    @cached_property
+    def _gate(self) -> Gate:
+        return Gate(self.pool.min_count)
+
+    def _count_training_rows(self, rank: int) -> int:
+        """Return the number of a rank's training rows with positive weight, or 0 if too few groups hold them."""
+        is_training_row = is_training(self.parts(rank))
+        if self.pool.weights is not None:
+            is_training_row &= self.pool.weights[self.rows[rank]] > 0
+        if self.pool.is_nested and not self._gate.can_disclose(
+            len(np.unique(self.pool.group[self.rows[rank]][is_training_row]))
+        ):
+            return 0  # The rows of one or two patients would describe those patients.
+        return int(is_training_row.sum())
+
+    def is_attacker(self, rank: int) -> bool:
+        """Return whether a rank has an attack."""
+        return rank in self.byzantine and self.byzantine[rank].attack is not None
+
+    def _has_false_scales(self, rank: int) -> bool:
+        """Return whether a rank is an attacker that reports extreme statistics in place of those of its rows."""
+        return self.is_attacker(rank) and not self.config.truthful_scales

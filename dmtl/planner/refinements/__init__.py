@@ -1,0 +1,1 @@
+"""The decisions that read a ``Plan``, with one module for each subject."""

@@ -1,0 +1,154 @@
+"""Give the unstated strengths of a penalty the values that suit the data, before round 0.
+
+The penalties are normal priors, or close to them, so their strengths follow from the ``TaskSpread`` of the data. The
+run stores the values as its settings, and so keeps them when it is resumed. The declared defaults remain for models
+that are not linear, and for streams, whose later rows must stay unseen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from math import sqrt
+from typing import Any, cast
+
+import numpy as np
+
+from dmtl.algorithms._alone import MAX_FEATURES
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
+from dmtl.core._observations import LINEAR_LOSSES, Observations
+from dmtl.core.errors import ConfigError
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.random import Purpose, make_rng
+from dmtl.core.types import Mat, Method, Vec
+from dmtl.inputs.kinds import add_brief
+from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
+from dmtl.planner.choices.strength import is_unstated
+from dmtl.planner.common.decisions import DecisionLog
+from dmtl.planner.stages.situation import RunFacts
+from dmtl.stats.linear.task_spread import (
+    MIN_ROWS,
+    TaskSpread,
+    count_projections,
+    estimate_own_share,
+    estimate_spread,
+    sketch_task,
+)
+from dmtl.tasks.hinge import Hinge
+from dmtl.tasks.logistic import Logistic
+
+_MAX_RANKS = 32
+"""A larger run measures a random sample of its ranks."""
+_MIN_COMMON_SHARE = 0.1
+"""Unrelated tasks keep this share of common variance, so that all ridges are finite."""
+
+
+def estimate_strengths(plan: Plan, log: DecisionLog, method: Method, facts: RunFacts) -> list[Decision]:
+    """Return the decisions on the strengths of a method, or none if the data give no estimate. It is collective."""
+    spread = _gather_spread(plan) if plan.info.couplings.sum() > 0 and _has_linear_tasks(plan, facts) else None
+    if spread is None:
+        return []
+    name = plan.config.algorithm["name"]
+    values = _convert_to_settings(name, method, spread, plan, is_unstated(log, method, "delta"))
+    if getattr(method, "step_size", None) or name == "network-lasso":
+        # A stronger pull could make a stated step diverge, and in 'network-lasso' it is also the force of an attacker.
+        values["strength"] = min(values["strength"], cast(Any, method).strength)
+    if not all(0 < value < np.inf for value in values.values()):
+        return []
+    values = {setting: float(f"{value:.2g}") for setting, value in values.items()}  # Machines differ in later digits.
+    listing = ",".join(f"{setting}={value:g}" for setting, value in values.items())
+    reason = f"{name!r} takes {listing} from the noise of the tasks and the spread between them."
+    reason = add_brief(reason, f"estimated {listing}.")
+    return [Decision(METHOD_PREFIX + setting, value, reason, Notice.LOG) for setting, value in values.items()]
+
+
+def _convert_to_settings(
+    name: str, method: Any, spread: TaskSpread, plan: Plan, has_open_delta: bool
+) -> dict[str, float]:
+    """Return the settings with which the penalty of a method is closest to the prior."""
+    task_count = plan.info.ranks
+    degree = 2 * float(plan.info.couplings.sum()) / task_count
+    own = spread.ridge / spread.own_share
+    common = spread.ridge / max(1 - spread.own_share, _MIN_COMMON_SHARE)
+    if name == "mean-regularised":
+        return {"strength": own}
+    if name == "hierarchical":
+        return {"own": own, "group": min(own, 2 * common), "common": 2 * common}
+    if name == "network-lasso":  # The forces of the neighbours point to the centre at about 45 degrees.
+        return {"strength": sqrt(2) * spread.pull * spread.distance / degree}
+    if name == "relationship" or getattr(method, "relations", "") == "learned":
+        # The tasks' own parts have this many singular values. Each gets the ridge strength |W|_* over its size.
+        task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+        value_count = min(task_count, task.dim - task.intercepts)
+        ratio = (value_count + sqrt(value_count * own / common)) / (task_count if name == "mocha" else 1)
+        return {"strength": own / (ratio + getattr(method, "delta", 0.0))}
+    if name in ("dmtrl", "mocha", "pmtl"):
+        if has_open_delta:
+            delta = degree * common / (task_count * own)
+            return {"strength": own / (degree + delta), "delta": delta}
+        return {"strength": 1 / max((degree + method.delta) / own, method.delta / spread.ridge)}
+    if name == "dinuzzo":
+        return {"strength": spread.pull * (1 - method.share)}
+    if name in ("amtl", "laplacian", "laplacian-diffusion"):
+        return {"strength": spread.pull / float(plan.info.couplings.mean())}
+    return {"strength": spread.pull}
+
+
+def _has_linear_tasks(plan: Plan, facts: RunFacts) -> bool:
+    """Return whether all tasks are linear models of one size, with rows that the estimate can read."""
+    if not facts.tasks:
+        return (plan.config.task or {}).get("name") in (*LINEAR_LOSSES, "hinge")
+    has_rows = all(isinstance(task, Likelihood) and task._get_observations(keeps_sparse=True) for task in facts.tasks)
+    return has_rows and len({task.dim for task in facts.tasks}) == 1
+
+
+def _gather_spread(plan: Plan) -> TaskSpread | None:
+    """Return the prior of the tasks, or None if fewer than two ranks report on their rows. It is collective."""
+    tasks = get_tasks(plan)
+    if isinstance(plan.task, Hinge):  # It has no likelihood, and its models are about as long as logistic ones.
+        tasks = replace(tasks, settings=Logistic(bias=plan.task.bias))
+    first_task = tasks.get(get_datasets(plan).ranks[0])
+    slope_count = first_task.dim - first_task.intercepts
+    rng = make_rng(plan.config.seed, Purpose.INIT, plan.topology.size, 1)
+    sample = set(rng.permutation(plan.topology.size)[:_MAX_RANKS].tolist())
+    seed = int(rng.integers(2**32))
+    level_direction = rng.choice([-1.0, 1.0], first_task.intercepts) / sqrt(first_task.intercepts or 1)
+
+    def gather(topic: str, length: int, measure: Callable[[Likelihood, Observations], Vec]) -> Mat:
+        """Return the finite reports (n, length) of the sampled ranks. A rank abstains with zeros."""
+
+        def report(rank: int) -> list[Vec]:
+            if rank in sample:
+                task = cast(Likelihood, tasks.get(rank))
+                rows = cast(Observations, task._get_observations(keeps_sparse=True))
+                if np.count_nonzero(rows.weights) >= MIN_ROWS and min(rows.x.shape) <= MAX_FEATURES:
+                    with suppress(ConfigError, np.linalg.LinAlgError):
+                        return [measure(task, rows)]
+            return [np.zeros(length)]
+
+        reports = np.array([numbers for (numbers,) in tasks.allgather(topic, report)])[sorted(sample)]
+        usable_reports: Mat = reports[np.isfinite(reports).all(axis=1) & reports.any(axis=1)]
+        return usable_reports
+
+    def fit_alone(task: Likelihood, rows: Observations) -> Vec:
+        model, variance = task.alone()
+        noise = 1.0
+        if task.has_noise:  # This is the noise variance with the highest evidence.
+            squares = 2 * task.misfit(model) + model[:slope_count] @ model[:slope_count] / variance
+            noise = float(squares / (len(rows.y) - task.intercepts))
+        return np.array([len(rows.y), variance, noise, model[slope_count:] @ level_direction])
+
+    def sketch(task: Likelihood, rows: Observations) -> Vec:
+        return sketch_task(rows, task.dim // rows.x.shape[1], bool(task.intercepts), variance, seed)
+
+    with np.errstate(all="ignore"):  # False numbers may overflow.
+        fits = gather("local ridge", 4, fit_alone)
+        fits = fits[(fits[:, :3] > 0).all(axis=1)]
+        if len(fits) < 2 or not slope_count:
+            return None
+        variance = float(f"{np.median(fits[:, 1]):.2g}")
+        sketches = gather("sketch", 2 + count_projections(slope_count), sketch)
+        if len(sketches) < 2:
+            return None
+        return estimate_spread(fits, estimate_own_share(sketches), slope_count, first_task.intercepts)

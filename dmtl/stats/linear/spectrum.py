@@ -1,0 +1,142 @@
+"""Weighted, centred rows Z and their targets y in the eigenbasis of Z'Z, made from rows or from sums of products."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from dmtl.core.arrays import Mat, Vec, split_rows
+from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE
+
+
+class Spectrum(NamedTuple):
+    """A least-squares problem along r principal axes. If it stems from products, it may have leading axes of tasks."""
+
+    values: Vec
+    """(r,) The ascending eigenvalues of Z'Z. Those that are rounding errors are 0."""
+    products: Vec
+    """(r,) Z'y along the axes."""
+    unexplained: Any
+    """The residual sum of squares of the least-squares fit."""
+    vectors: Mat
+    combine: Callable[[Mat], Mat] = np.asarray
+    """The axes (r, p) are ``combine(vectors)``. Those of wide, sparse rows might not fit into memory."""
+
+    @classmethod
+    def from_products(cls, gram: Mat, products: Vec, total: Any, rounding: Any, dof: Any = np.inf) -> Spectrum:
+        """Decompose Z'Z, Z'y and y'y. Eigenvalues up to ``rounding`` count as 0, and ``dof`` axes fit exactly."""
+        values, vectors = np.linalg.eigh(gram)
+        is_spanned = values > rounding
+        products = np.vecdot(vectors.mT, products[..., None, :]) * is_spanned
+        explained = (products**2 / np.where(is_spanned, values, 1.0)).sum(axis=-1)
+        unexplained = np.maximum(total - explained, 0.0) * (is_spanned.sum(axis=-1) < dof)
+        return cls(values * is_spanned, products, unexplained, vectors.mT)
+
+    @classmethod
+    def from_kernel(cls, kernel: Mat, y: Vec, combine: Callable[[Mat], Mat], rounding: float = 0.0) -> Spectrum:
+        """Decompose ZZ', without the eigenvalues up to ``rounding``. ``combine`` maps A (g, m) to AZ."""
+        values, vectors = np.linalg.eigh(kernel)
+        first = np.count_nonzero(values <= rounding)
+        roots = np.sqrt(values[first:])
+        y = y @ vectors
+        return cls(values[first:], roots * y[first:], y[:first] @ y[:first], (vectors[:, first:] / roots).T, combine)
+
+    def drop_null_axes(self) -> Spectrum:
+        """Return the spectrum of a single task without the axes that its rows do not span."""
+        first = np.count_nonzero(self.values == 0)
+        return self._replace(values=self.values[first:], products=self.products[first:], vectors=self.vectors[first:])
+
+    def to_slopes(self, coordinates: Mat) -> Mat:
+        """Return the slopes (..., g, p) with these ``coordinates`` (..., g, r)."""
+        return self.combine(coordinates @ self.vectors)
+
+
+class SpanAxes:
+    """An orthogonal matrix (p, p) whose last columns are a ``basis`` U (p, m), in time and memory that grow with p.
+
+    It is the reflection I - ZZ' times a rotation of the last m coordinates. Let E be the last m unit vectors, and
+    E'U = P S W'. The columns of UW + EP are orthogonal, with the squared lengths 2 (1 + S), and the reflection along
+    them exchanges UW and -EP.
+    """
+
+    def __init__(self, basis: Mat) -> None:
+        self._last = np.s_[..., -basis.shape[1] :]
+        left_vectors, cosines, right_vectors = np.linalg.svd(basis[-basis.shape[1] :])
+        self._rotation = -left_vectors @ right_vectors
+        self.reflector: Mat = basis @ right_vectors.T
+        self.reflector[-len(cosines) :] += left_vectors
+        self.reflector /= np.sqrt(1 + cosines)
+
+    def multiply(self, vectors: Mat, transposed: bool) -> Mat:
+        """Return the row ``vectors`` (n, p) times the matrix, or times its transpose."""
+        vectors = vectors.copy()
+        if transposed:
+            vectors[self._last] = vectors[self._last] @ self._rotation.T
+        vectors -= vectors @ self.reflector @ self.reflector.T
+        if not transposed:
+            vectors[self._last] = vectors[self._last] @ self._rotation
+        return vectors
+
+
+class CentredRows:
+    """Dense or sparse rows ``x``, minus their ``mean`` if there is an intercept, times the roots of their weights."""
+
+    def __init__(self, x: Any, weights: Vec, has_intercept: bool) -> None:
+        self._x = x
+        self._weights = weights
+        self._roots = np.sqrt(weights)
+        self._has_intercept = has_intercept
+        self._is_wide = x.shape[1] > x.shape[0]
+        self.mean: Vec = has_intercept * (x.T @ weights) / weights.sum()
+
+    @cached_property
+    def gram(self) -> Any:
+        """The smaller of Z'Z and ZZ'."""
+        x = self._x
+        if isinstance(x, np.ndarray):
+            blocks = ((x[rows] - self.mean) * self._roots[rows, None] for rows in split_rows(x))
+            return sum(z @ z.T if self._is_wide else z.T @ z for z in blocks)
+        if self._is_wide:
+            return centre_kernel((x @ x.T).toarray(), self._weights, self._has_intercept)
+        return ((x.T * self._weights) @ x).toarray() - self._weights.sum() * np.outer(self.mean, self.mean)
+
+    def _combine(self, factors: Mat) -> Any:
+        """Return ``factors`` (..., m) times Z."""
+        factors = factors * self._roots
+        if isinstance(self._x, np.ndarray):
+            return sum(factors[..., rows] @ (self._x[rows] - self.mean) for rows in split_rows(self._x))
+        return factors @ self._x - factors.sum(axis=-1, keepdims=True) * self.mean
+
+    def decompose(self, targets: Vec, rounding: float, scales: Vec | None = None) -> Spectrum:
+        """Return the spanned axes for centred ``targets`` (m,), with the columns times ``scales`` (p,), if given."""
+        y = self._roots * targets
+        if self._is_wide:
+            rows = self if scales is None else CentredRows(self._x * scales, self._weights, self._has_intercept)
+            return Spectrum.from_kernel(rows.gram, y, rows._combine, rounding)
+        factors = 1.0 if scales is None else scales
+        sums = self.gram * np.outer(factors, factors), self._combine(y) * factors, y @ y
+        return Spectrum.from_products(*sums, rounding, len(y) - self._has_intercept).drop_null_axes()
+
+
+def centre_kernel(kernel: Mat, weights: Vec, has_intercept: bool) -> Mat:
+    """Return ZZ' (m, m) for these row ``weights``, given the ``kernel`` XX' of the rows around any centre."""
+    shares = has_intercept * weights / weights.sum()
+    products = kernel @ shares
+    roots = np.sqrt(weights)
+    return np.asarray((kernel - products - (products - products @ shares)[:, None]) * np.outer(roots, roots))
+
+
+def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
+    """Return Z'Z (..., p, p) and the mean row (..., p) from X'X, whose last column is the intercept's if there is one.
+
+    A feature that is constant up to rounding gets products of exactly 0.
+    """
+    if not has_intercept:
+        return moments, np.zeros(moments.shape[:-1])
+    mean_row = moments[..., -1, :-1] / moments[..., -1, -1:]
+    gram = moments[..., :-1, :-1] - mean_row[..., None] * moments[..., -1:, :-1]
+    is_varying = np.linalg.diagonal(gram) > CANCELLATION_TOLERANCE * np.linalg.diagonal(moments)[..., :-1]
+    return gram * (is_varying[..., None] & is_varying[..., None, :]), mean_row

@@ -1,0 +1,243 @@
+"""A candidate of learning alone: a classifier whose features are scaled by how well each one separates the classes.
+
+Theory of operation
+-------------------
+A ridge expects slopes of one size. But a feature that leaves only the share s of its variance within the classes has a
+slope of about sqrt(1 - s) / s in discriminant analysis. The candidate takes that as the slope's prior standard
+deviation.
+
+These scales come from the labels, so the evidence would count the labels twice. Cross-validation weighs the candidate
+instead, with new scales in each fold. Its rival there is a plain ridge, which stands for the task's other models.
+
+Pixels and embeddings have many columns in one unit, and those that vary little are mostly noise, which standardising
+magnifies. So with many columns a ridge in the units of the data is another candidate. If the units are mixed, it loses
+in the same cross-validation.
+
+The rows of a group, such as the windows of one recording, differ less than new rows of their class do. They would
+mislead both the scales and the folds, so a task with such groups gets no candidate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.likelihood import LEVEL_VAR
+from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, multiply_stack, normalise_log_weights
+from dmtl.stats.linear.spectrum import CentredRows
+from dmtl.stats.mixed.alone import find_own_scales
+from dmtl.stats.mixed.likelihoods import make_class_contrasts
+from dmtl.stats.mixed.summary import Design
+
+_SEPARATING_SHARE = 0.65
+"""A feature separates the classes if it leaves less than this share of its variance within them."""
+_MIN_WITHIN_SHARE = 0.01
+_MIN_BETWEEN_SHARE = 0.1
+"""These are added to a feature's shares of variance, so that few rows make no feature perfect or useless."""
+_SCORE_VARIANCES = np.array([20.0, 100.0, 500.0])
+"""The prior variances of a row's scores that are tried."""
+FOLDS = 5
+_COPY_DISTANCE = 0.2
+"""Rows of a class are near copies within this share of the typical distance from the mean of the class."""
+_MAX_ORIGINALS = 1000
+"""The number of rows of a class whose copies are looked for."""
+_ENOUGH_VALIDATED_ROWS = 200
+_TEMPERING = 0.5
+"""The power of the held-out likelihood that weighs a model. It is below 1, since a few outliers decide a log loss."""
+_STEPS = 60
+_MANY_COLUMNS = 50
+_SMALL_VARIANCES = np.array([0.01, 3.0])
+"""These are tried too if no features are known to separate the classes. The first leaves only the intercepts."""
+_MIN_GAIN = 6.0
+"""The held-out log-likelihood by which a candidate must then beat the intercepts, so that noise gets none."""
+_MAX_ROWS_PER_PARAMETER = 20
+"""With more rows the prior hardly matters."""
+_MAX_ENTRIES = 2**21
+"""The size of the largest table that gets the candidate, which needs dense copies of it."""
+
+
+def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> tuple[Vec, float]:
+    """Return the average of the candidates and the task's other ``model``, and the scaled classifier's share.
+
+    The model has a score per class or per contrast, and the ``rows`` may be sparse. The share is 0 unless the task has
+    classes, an intercept, independent rows, and features that separate the classes beyond chance.
+    """
+    if not (design.has_intercept and can_cross_validate(rows, design.scores)):
+        return model, 0.0
+    x: Any = rows.x[:, :-1]
+    labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(design.scores + 1))
+    has_scaled = _has_separating_features(x, labels)
+    has_units = isinstance(x, np.ndarray) and x.shape[1] >= _MANY_COLUMNS and len(x) >= 2 * FOLDS
+    if not (has_scaled or has_units):
+        return model, 0.0
+    x = x if isinstance(x, np.ndarray) else x.toarray()
+    units = np.ones(x.shape[1])
+    if rows.deviations is not None and len(rows.deviations) == len(units):  # A task may have made other columns.
+        units = rows.deviations / np.float64(rows.deviations.max())
+    units /= (x * units).std(axis=0).max() or 1.0  # A common factor changes no model, but could overflow.
+    variances = _SCORE_VARIANCES if has_scaled else np.concatenate((_SMALL_VARIANCES, _SCORE_VARIANCES))
+
+    def list_scales(x: Mat, labels: Mat) -> list[Vec]:
+        """Return the scales of the rival, followed by those of the candidates."""
+        separating_scales, plain_scales = _propose_scales(x, labels)
+        proposals = (plain_scales, True), (separating_scales, has_scaled), (units * (plain_scales > 0), has_units)
+        return [scales for scales, is_used in proposals if is_used]
+
+    def fit_classifiers(x: Mat, labels: Mat) -> Block:
+        return np.array([_fit_modes(x, labels, scales, variances) for scales in list_scales(x, labels)])
+
+    losses = cross_validate(fit_classifiers, x, labels)
+    if not has_scaled and losses[1].min() > losses[0, 0] - _MIN_GAIN:
+        return model, 0.0
+    rival_shares, *candidate_shares = weigh_by_losses(losses.ravel()).reshape(losses.shape)
+    modes = [_fit_modes(x, labels, scales, variances) for scales in list_scales(x, labels)[1:]]
+    candidate: Mat = np.tensordot(candidate_shares, modes, 2)
+    if rows.family == "bernoulli":
+        candidate = np.diff(candidate)
+    elif candidate.size > model.size:
+        candidate = candidate @ make_class_contrasts(design.scores + 1)
+    average: Vec = rival_shares.sum() * model + candidate.ravel()
+    return average, float(candidate_shares[0].sum()) if has_scaled else 0.0
+
+
+def can_cross_validate(rows: Observations, scores: int) -> bool:
+    """Return whether these are independent rows of classes, and so few that a prior matters and a copy is cheap."""
+    row_count, features = rows.x.shape
+    max_rows = min(_MAX_ROWS_PER_PARAMETER * features * scores, _MAX_ENTRIES / features)
+    return rows.family in ("bernoulli", "categorical") and rows.repeats <= 1 and row_count <= max_rows
+
+
+def weigh_by_losses(losses: Vec) -> Vec:
+    """Return the shares of the models that have these held-out log ``losses``."""
+    shares: Vec = normalise_log_weights(-_TEMPERING * losses[None])[0][0]
+    return shares
+
+
+def _measure_features(x: Any, labels: Mat) -> tuple[Vec, Vec]:
+    """Return the inverse scale (p,) of each feature, or 0 if it is constant, and its share of variance within classes.
+
+    Here and below, ``labels`` (m, classes) are one-hot rows times the weights of the rows.
+    """
+    shares = labels[:, labels.any(axis=0)] / labels.sum()
+    row_count, class_count = shares.shape
+    class_sums = x.T @ shares
+    squares = (x * x).T @ shares.sum(axis=1)
+    variances = squares - class_sums.sum(axis=1) ** 2
+    variances *= variances > CANCELLATION_TOLERANCE * squares
+    within_variances = np.maximum(squares - class_sums**2 @ (1 / shares.sum(axis=0)), 0.0)
+    within_variances *= (row_count - 1) / max(row_count - class_count, 1)
+    (scales,) = find_own_scales(variances[None])
+    floors = _MIN_WITHIN_SHARE * scales**2
+    return (variances > 0) / scales, np.minimum((within_variances + floors) / (variances + floors), 1.0)
+
+
+def _has_separating_features(x: Any, labels: Mat) -> bool:
+    """Return whether two features each separate the classes, allowing for the luck of the best among all features.
+
+    A single one is often a rare value that coincides with a rare class. If it is real, the sparse model finds it.
+    """
+    dof = len(labels) - labels.any(axis=0).sum()
+    if dof < FOLDS or x.shape[1] < 2:
+        return False
+    _, within_shares = _measure_features(x, labels)
+    # A log variance has the standard error sqrt(2 / dof), and the least of p is about sqrt(2 log p) of these too low.
+    return bool(np.sort(within_shares)[1] * np.exp(2 * np.sqrt(np.log(x.shape[1]) / dof)) < _SEPARATING_SHARE)
+
+
+def _propose_scales(x: Mat, labels: Mat) -> tuple[Vec, Vec]:
+    """Return the relative prior standard deviations (p,) of the slopes, for the candidate and for a plain ridge."""
+    inverse_scales, within_shares = _measure_features(x, labels)
+    return inverse_scales * np.sqrt(1 + _MIN_BETWEEN_SHARE - within_shares) / within_shares, inverse_scales
+
+
+def fit_both_classifiers(x: Mat, labels: Mat) -> Block:
+    """Return the models (2, g, p + 1, classes) of the candidate and of a plain ridge, for all ``_SCORE_VARIANCES``."""
+    return np.array([_fit_modes(x, labels, scales) for scales in _propose_scales(x, labels)])
+
+
+def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat) -> Mat:
+    """Return the held-out log losses (...) of the models (..., p + 1, classes) that ``fit`` makes of some rows."""
+    folds = _assign_folds(x, labels.argmax(axis=1))
+    losses: Mat = np.zeros(())
+    for fold in range(FOLDS):
+        is_held_out = folds == fold
+        models = fit(x[~is_held_out], labels[~is_held_out])
+        scores = x[is_held_out] @ models[..., :-1, :] + models[..., -1:, :]
+        surprises = np.logaddexp.reduce(scores, axis=-1, keepdims=True) - scores
+        losses = losses + (surprises * labels[is_held_out]).sum(axis=(-2, -1))
+        if (folds <= fold).sum() >= _ENOUGH_VALIDATED_ROWS:
+            break
+    return losses
+
+
+def _assign_folds(x: Mat, classes: NDArray[np.intp]) -> NDArray[np.intp]:
+    """Deal the rows of each class to the folds in turn, but give a copy or near copy the fold of its original.
+
+    Otherwise the folds would reward a model for remembering its rows.
+    """
+    (scales,) = find_own_scales(x.var(axis=0)[None])
+    folds = np.zeros(len(x), np.intp)
+    dealt_count = 0
+    for label in np.flatnonzero(np.bincount(classes)):
+        rows = x[classes == label] / scales
+        rows -= rows.mean(axis=0)
+        squares = np.vecdot(rows, rows)
+        distances = squares[:, None] + squares[:_MAX_ORIGINALS] - 2 * rows @ rows[:_MAX_ORIGINALS].T
+        is_copy = distances <= _COPY_DISTANCE**2 * squares.mean()
+        originals = np.where(is_copy.any(axis=1), is_copy.argmax(axis=1), np.arange(len(rows)))
+        groups = np.unique(originals, return_inverse=True)[1]
+        folds[classes == label] = (dealt_count + groups) % FOLDS
+        dealt_count += groups.max() + 1
+    return folds
+
+
+def _fit_modes(x: Mat, labels: Mat, scales: Vec, variances: Vec = _SCORE_VARIANCES) -> Block:
+    """Approximate the posterior modes (g, p + 1, classes) of a softmax model, for g ``variances`` of the scores."""
+    weights = labels.sum(axis=1)
+    centre = weights @ x / weights.sum()
+    scaled_x = (x - centre) * scales
+    axes = find_axes(scaled_x, weights)
+    coordinates = np.vstack((axes @ scaled_x.T, np.ones(len(x))))
+    squares = coordinates**2 @ weights
+    precisions = np.full((len(variances), 1, len(squares)), 1 / LEVEL_VAR)
+    precisions[..., :-1] = (squares[:-1].sum() / weights.sum() or 1.0) / variances[:, None, None]
+    if x.shape[1] >= _MANY_COLUMNS:  # So few steps leave a far larger error than single precision does.
+        coordinates = coordinates.astype(np.float32)
+    modes = fit_on_axes(coordinates, labels, precisions, 0.0, _STEPS)
+    slopes = modes[..., :-1] @ axes * scales
+    models: Block = np.concatenate((slopes, modes[..., -1:] - slopes @ centre[:, None]), axis=-1).mT
+    return models
+
+
+def find_axes(x: Mat, weights: Vec) -> Mat:
+    """Return the principal axes (k, p) of the weighted rows ``x``, around zero."""
+    rows = CentredRows(x, weights, has_intercept=False)
+    spectrum = rows.decompose(np.zeros(len(x)), CANCELLATION_TOLERANCE * rows.gram.trace())
+    return spectrum.combine(spectrum.vectors)
+
+
+def fit_on_axes(coordinates: Mat, labels: Mat, precisions: Block, offsets: Mat | float, steps: int) -> Block:
+    """Approximate the modes (g, classes, k) of a softmax model under g priors around zero with these ``precisions``.
+
+    The rows have the ``coordinates`` (k, m) on their principal axes, and ``offsets`` (classes, m) in their scores. The
+    steps are accelerated, and use Böhning's bound on the Hessian, which is diagonal on these axes.
+    """
+    weights = labels.sum(axis=1)
+    step_sizes = 1 / (precisions + coordinates**2 @ weights / 2)
+    dtype = coordinates.dtype  # The steps have the precision of the rows.
+    weights, labels, precisions, step_sizes = (a.astype(dtype) for a in (weights, labels, precisions, step_sizes))
+    modes = np.zeros((len(precisions), labels.shape[1], len(coordinates)), dtype)
+    points = modes
+    for step in range(steps):
+        scores = multiply_stack(points, coordinates) + offsets
+        odds = np.exp(scores - scores.max(axis=1, keepdims=True))
+        residuals = odds * (weights / odds.sum(axis=1, keepdims=True)) - labels.T
+        previous_modes = modes
+        modes = points - step_sizes * (multiply_stack(residuals, coordinates.T) + precisions * points)
+        points = modes + step / (step + 3) * (modes - previous_modes)
+    return modes

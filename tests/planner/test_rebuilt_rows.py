@@ -1,0 +1,118 @@
+"""Rows do not follow from what the rounds and passes of a run reveal together."""
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import dmtl
+from dmtl.algorithms.common.slopes import compute_null_gradient
+from dmtl.data._exposure import blend_exposed_rows
+from dmtl.planner.methods.alone import score_baseline
+from dmtl.planner.methods.summed_rows import SummedRows
+from dmtl.stats.mixed.likelihoods import expand_loss
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+
+
+def draw_site(rows, seed=0, features=3):
+    table = pd.DataFrame(np.random.default_rng(seed).normal(size=(rows, features + 1))).add_prefix("x")
+    return table.rename(columns={"x0": "y"})
+
+
+def plan_sites(tables, folder, min_count, **settings):
+    for site, table in enumerate(tables):
+        table.to_csv(folder / f"{site}.csv", index=False)
+    data = f"{folder},target=y,categories=onehot,min_count={min_count}"
+    return dmtl.plan(dmtl.Config(data=data, test=0.0, topology="complete", **settings))
+
+
+@pytest.mark.parametrize("algorithm", ["empirical-bayes", "auto:summaries=false", "laplacian", "diffusion"])
+@pytest.mark.parametrize(("rows", "features"), [(40, 3), (8, 3), (12, 20)])
+def test_the_sums_behind_the_models_do_not_show_the_row_of_a_rare_column(algorithm, rows, features, tmp_path):
+    tables = [draw_site(rows, seed, features).assign(rare=1 * (np.arange(rows) < 1 + 3 * seed)) for seed in range(3)]
+    for min_count in (1, 3):
+        plan = plan_sites(tables, tmp_path, min_count, algorithm=algorithm)
+        scale, _ = plan.scaling(0)
+        x = plan.node(0).task._get_observations().x[:, :-1] * scale.deviation + scale.mean
+        table = tables[0].drop(columns="y").to_numpy()
+        assert np.allclose((x[:, -1] @ x / (x[:, -1] @ x[:, -1]))[:-1], table[0, :-1]) == (min_count == 1)
+        assert x.mean(axis=0) == pytest.approx(table.mean(axis=0))
+    assert "features averaged" in " ".join(plan.private_notes([0]))
+
+
+def test_a_gradient_and_the_means_do_not_show_the_only_death(tmp_path):
+    tables = [draw_site(40, seed).assign(y=1 * (np.arange(40) < 1 + 9 * seed)) for seed in range(3)]
+    for min_count in (1, 3):
+        plan = plan_sites(tables, tmp_path, min_count, algorithm="diffusion")
+        scale, _ = plan.scaling(0)
+        task = plan.node(0).task
+        table = tables[0].drop(columns="y").to_numpy()
+        mean = (table.mean(axis=0) - scale.mean) / scale.deviation
+        for guess in (20 * mean - 40 * task.grad(np.zeros(4))[:3], mean - 40 * compute_null_gradient(task)):
+            assert np.allclose(guess * scale.deviation + scale.mean, table[0], atol=0.05) == (min_count == 1)
+
+
+def test_only_the_marked_row_and_two_others_are_blended():
+    rng = np.random.default_rng(0)
+    x, y = rng.normal(size=(30, 3)), rng.normal(size=(30, 1))
+    assert np.array_equal(blend_exposed_rows(x, y, 3, rng), x)
+    levels = np.eye(3)[np.append(2, np.arange(29) % 2)][:, :2]  # The level of row 0 has no feature.
+    x = np.hstack((x, levels))
+    blended = blend_exposed_rows(x, y, 3, rng)
+    changed = np.flatnonzero((blended != x).any(axis=1))
+    assert (changed[0], len(changed)) == (0, 3)
+    assert np.allclose(blended[changed], x[changed].mean(axis=0))
+
+
+@pytest.mark.parametrize("algorithm", ["empirical-bayes", "auto:summaries=false", "laplacian", "diffusion"])
+def test_a_site_of_two_rows_sends_no_models(algorithm, tmp_path):
+    tables = [draw_site(rows, rows) for rows in (2, 30, 31)]
+    with pytest.raises(dmtl.CompatibilityError, match="which its models would show"):
+        plan_sites(tables, tmp_path, 3, algorithm=algorithm).node(0)
+    assert plan_sites(tables, tmp_path, 3, algorithm="auto").node(0).algorithm.session.withholding == {0}
+
+
+@pytest.mark.parametrize("loss", ["logistic", "poisson"])
+def test_sums_of_classes_and_counts_are_not_exact(loss, tmp_path):
+    tables = [draw_site(60, seed).assign(y=np.arange(60) % 2) for seed in range(3)]
+    algorithm = "mixed-model:validation_folds=2,random=1,robust=false"
+    for min_count in (1, 3):
+        session = plan_sites(tables, tmp_path, min_count, task=loss, algorithm=algorithm).node(0).algorithm.session
+        task = session.own_tasks[0]
+        exact = expand_loss(task.rows, task.ridge.model).curvature
+        error = np.linalg.norm(task.first_summary.curvature - exact) / np.linalg.norm(exact)
+        assert error == 0 if min_count == 1 else 1e-3 < error < 0.05
+        assert (session.subsets[-1].pooled is None) == (min_count > 1)
+
+
+def test_the_only_patient_with_one_row_is_in_no_nested_summary():
+    rng = np.random.default_rng(0)
+    groups = np.append(np.arange(60) // 2, 30)
+    x, y = rng.normal(size=(61, 2)), rng.normal(size=(61, 1))
+    rows = SummedRows(x, y, groups, 3, np.ones(61, np.bool_), None).leave_out_exposed(x, y, 9, rng.permutation(61))
+    assert 1 not in np.bincount(groups[rows.is_shared])
+    assert rows.is_shared.sum() >= 45
+
+
+@pytest.mark.parametrize(
+    "settings", [{"algorithm": "laplacian:strength=1"}, {"algorithm": "hedged-stream", "stream": 4}]
+)
+def test_learning_alone_is_scored_without_blending(settings, tmp_path):
+    for site in range(3):
+        table = draw_site(40, site).assign(odd=1 * (np.arange(40) % 8 == 0), rare=1 * (np.arange(40) < 2 + 9 * site))
+        table.assign(y=table.y + 5 * table.x1).to_csv(tmp_path / f"{site}.csv", index=False)
+    data = f"{tmp_path},target=y,min_count=3"
+    plan = dmtl.plan(dmtl.Config(data=data, topology="complete", rounds=8, **settings))
+    scores = score_baseline(plan, [plan.node(rank) for rank in range(3)])
+    assert "features averaged" in " ".join(plan.private_notes([0]))
+    errors = dmtl.simulate("complete", data=data, rounds=8, **settings | {"algorithm": "local:best=true"}).summary()
+    assert [scores[rank]["test_rmse"] for rank in range(3)] == pytest.approx([*errors.test_rmse])
+
+
+def test_blended_rows_keep_a_linear_relation(tmp_path):
+    tables = [draw_site(40, seed).assign(rare=1 * (np.arange(40) < 1 + 9 * seed)) for seed in range(3)]
+    tables = [table.assign(y=5 * table.x1 - table.x2 + table.rare) for table in tables]
+    plan = plan_sites(tables, tmp_path, 3, algorithm="empirical-bayes")
+    rows = plan.node(0).task._get_observations()
+    assert "features averaged" in " ".join(plan.private_notes([0]))
+    assert rows.x @ np.linalg.lstsq(rows.x, rows.y)[0] == pytest.approx(rows.y)

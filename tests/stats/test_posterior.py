@@ -1,0 +1,69 @@
+"""The eigenbasis and its posteriors, against the dense formulas of Bayesian linear regression."""
+
+import numpy as np
+import pytest
+from scipy.sparse import csr_array
+
+from dmtl.stats.linear.posterior import compute_posteriors
+from dmtl.stats.linear.ridge_prior import choose_ridges
+from dmtl.stats.linear.spectrum import CentredRows, Spectrum, centre_moments
+
+VARIANCES = np.array([1e-3, 0.7, 50.0])
+
+
+def draw_rows(shape, has_intercept, seed=0):
+    """Return rows with zeros, a constant and a repeated column, their weights, and centred targets."""
+    rng = np.random.default_rng(seed)
+    x = rng.normal(1, 2, shape) * (rng.random(shape) < 0.7)
+    x[:, 0] = 3.7
+    x[:, 1] = x[:, 2]
+    weights = rng.uniform(0.1, 5, len(x))
+    y = x @ rng.normal(size=shape[1]) + rng.normal(size=len(x))
+    return x, weights, y - has_intercept * np.average(y, weights=weights)
+
+
+def sum_products(x, weights, y, has_intercept):
+    design = np.column_stack([x, np.ones(len(x))]) if has_intercept else x
+    gram, _ = centre_moments((design.T * weights) @ design, has_intercept)
+    return gram, (weights * y) @ x, weights @ y**2
+
+
+@pytest.mark.parametrize("source", ["dense", "sparse", "scaled", "sums"])
+@pytest.mark.parametrize("has_intercept", [True, False])
+@pytest.mark.parametrize("shape", [(30, 6), (7, 7), (6, 20), (1, 4)])
+def test_means_and_evidence_are_those_of_the_dense_formulas(shape, has_intercept, source):
+    x, weights, y = draw_rows(shape, has_intercept)
+    scales = np.linspace(0.2, 3, shape[1]) if source == "scaled" else None
+    if source == "sums":
+        spectrum = Spectrum.from_products(*sum_products(x, weights, y, has_intercept), 1e-9, len(y) - has_intercept)
+    else:
+        rows = CentredRows(csr_array(x) if source == "sparse" else x, weights, has_intercept)
+        spectrum = rows.decompose(y, 1e-9, scales)
+    prior_mean = np.cos(np.arange(shape[1]))
+    coordinates = spectrum.combine(spectrum.vectors) @ prior_mean
+    grid = compute_posteriors(spectrum.values, spectrum.products, VARIANCES, coordinates)
+
+    z = np.sqrt(weights)[:, None] * (x - has_intercept * np.average(x, axis=0, weights=weights))
+    z *= 1 if scales is None else scales
+    residuals = np.sqrt(weights) * y - z @ prior_mean
+    covariances = np.eye(len(y)) + VARIANCES[:, None, None] * (z @ z.T)
+    duals = np.linalg.solve(covariances, residuals)
+    moves = VARIANCES[:, None] * duals @ z
+    for actual, expected in [
+        (spectrum.to_slopes(grid.means - coordinates), moves),
+        (spectrum.unexplained + grid.squares, duals @ residuals),
+        (grid.penalties, np.vecdot(moves, moves) / VARIANCES),
+        (grid.log_determinants, np.linalg.slogdet(covariances).logabsdet),
+    ]:
+        np.testing.assert_allclose(actual, expected, rtol=1e-8, atol=1e-8)
+
+
+def test_the_ridge_of_a_task_has_the_same_bits_in_any_batch():
+    sums = [sum_products(*draw_rows((12, 9), True, seed), True) for seed in range(5)]
+
+    def fit(batch):
+        grams, products, totals = map(np.array, zip(*batch, strict=True))
+        return choose_ridges(Spectrum.from_products(grams, products, totals, 1e-9), totals, np.ones(len(batch)), 11)
+
+    for together, alone in zip(fit(sums), fit(sums[3:4]), strict=True):
+        assert together[3].tobytes() == alone[0].tobytes()
