@@ -20,6 +20,11 @@ FOLDERS = (
     *("formats", "settings", "planner", "results", "runtime", "mpi", "api", "study", "peer", "cli"),
 )
 """a folder imports from itself and from those before it"""
+PLANNER_PARTS = (
+    *("common", "checks", "stages", "preprocessing", "building", "screening", "choices", "checked_run", "draft"),
+    *("defence", "refinements", "methods", "plan", "derived"),
+)
+"""the same holds for the folders and files of ``planner/``"""
 APART = {"screens", "attacks", "algorithms", "tasks"}
 """kinds of components that know nothing of each other"""
 IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "torch"}
@@ -127,6 +132,15 @@ def test_folders_import_only_from_those_before_them():
             if theirs in FOLDERS:
                 assert FOLDERS.index(theirs) <= FOLDERS.index(mine), f"{name} imports {other}"
                 assert not ({mine, theirs} <= APART and mine != theirs), f"{name} imports {other}"
+
+
+def test_parts_of_the_planner_import_only_from_those_before_them():
+    """Imports inside functions and for type checkers count."""
+    parts = {name: name.split(".")[1] for name in modules() if name.startswith("planner.")}
+    assert set(parts.values()) == set(PLANNER_PARTS)
+    for name, part in parts.items():
+        for other in own(modules()[name], typing=True) & parts.keys():
+            assert PLANNER_PARTS.index(parts[other]) <= PLANNER_PARTS.index(part), f"{name} imports {other}"
 
 
 def test_no_modules_import_each_other_in_a_circle():
