@@ -7,8 +7,6 @@ from typing import Any
 
 from dmtl.formats.numbers import refuse_newer_format
 
-__all__ = ["upgrade_event"]
-
 _FORMER_NAMES = {"verdicts": "status", "refused": "rejected"}
 """The current name of each key that evaluations had in format 1."""
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dmtl.core.errors import ResultsError
 from dmtl.formats.table import FORMAT
 
-__all__ = ["NewerFormatError", "check_format_number", "refuse_newer_format"]
-
 
 class NewerFormatError(ResultsError):
     """A file was written by a later release. Readers that skip damaged files do not skip this one."""
