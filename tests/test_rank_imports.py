@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -21,6 +22,7 @@ plan = plan_for_runner(parse_config({**settings, "ranks": 4, "rounds": 5}))
 score_baseline(plan, [plan.node(3), plan_twin(plan, None).node(3)])
 print(*sys.modules)
 """
+ROOT = Path(__file__).parents[1]
 WHOLE_JOB = """
 import sys
 from dmtl.__main__ import main
@@ -72,7 +74,8 @@ def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpir
     modules = {*done.stdout.split(), "dmtl.mpi.roll_call"}  # A rank loads this if it has to wait.
     assert "dmtl.mpi.sync" in modules
     assert not set(UNUSED) & modules
-    assert sum(name.startswith("dmtl.") for name in modules) <= 350
+    files = [name for name in modules if name.startswith("dmtl.") and not (ROOT / name.replace(".", "/")).is_dir()]
+    assert len(files) <= 311
 
 
 def test_the_rank_that_reports_a_plain_run_loads_neither_tuning_nor_the_method_for_neural_networks(tmp_path):
