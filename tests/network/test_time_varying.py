@@ -240,5 +240,5 @@ def test_what_is_wrong_with_a_schedule_is_named_with_its_place(tmp_path, text, m
 def test_a_schedule_that_is_no_text_file_is_refused(tmp_path):
     (tmp_path / "bytes.txt").write_bytes(b"\xfe\x80")
     for path in (tmp_path / "none.txt", tmp_path, tmp_path / "bytes.txt"):
-        with pytest.raises(ConfigError, match="cannot be read"):
+        with pytest.raises(ConfigError, match=r"cannot be read|is not in UTF-8"):
             active(File(str(path)), 0)

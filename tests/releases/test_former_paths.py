@@ -2,6 +2,7 @@
 
 import pickle
 from importlib import import_module
+from importlib.util import find_spec
 
 import pytest
 
@@ -28,7 +29,8 @@ def test_a_pickle_finds_a_class_under_the_path_that_a_release_wrote(module, name
 
 def test_each_former_path_gives_its_successor_and_no_other_is_found():
     for former, present in _MOVED.items():
-        assert import_module(former).__name__ == present
+        if find_spec("torch") or not present.endswith("torch_module"):
+            assert import_module(former).__name__ == present
     with pytest.raises(ModuleNotFoundError):
         import_module("dmtl.experiment.plan")
 
