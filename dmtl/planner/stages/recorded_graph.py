@@ -92,7 +92,7 @@ def _read_stored_graph(path: str, ranks: int) -> nx.Graph | None:
     except (OSError, ValueError, RecursionError, msgspec.DecodeError):
         return None
     links = [(link.source, link.target) for link in stored.edges]
-    has_all_names = all(len(names) == ranks for names in (stored.nodes, *stored.graph.aliases))
+    has_all_names = len(stored.nodes) == ranks and all(len(names) == ranks for names in stored.graph.aliases)
     if not has_all_names or {node.id for node in stored.nodes}.union(*links) != {*range(ranks)}:
         return None
     graph = from_edges(ranks, links, stored.directed)
