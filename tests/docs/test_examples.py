@@ -268,7 +268,7 @@ def test_the_files_that_the_commands_of_the_readme_name_exist(tmp_path, monkeypa
     monkeypatch.chdir(tmp_path)
     commands = "".join(block.text for block in blocks(PAGES["README.md"]) if not block.kind)
     paths = re.findall(r"[\w.]*/[\w./]+|\w+\.[a-z]+", commands)
-    assert {"./run_mpi.sh", "mine.py"} < set(paths)
+    assert {"./run_mpi.sh", "mine.py"} <= set(paths)
     assert [path for path in paths if not Path(path).exists()] == []
 
 

@@ -75,7 +75,8 @@ def test_a_benchmark_never_falls_back(job):
 def test_attackers_step_in_a_batch_whatever_their_attack(name):
     byzantine = [{"ranks": [*range(0, 20, 2), 1], "attack": {**find_component("attack", name).example, "name": name}}]
     batches = compare(make_nodes({"ranks": 20, "topology": "ring", "screen": "median", "byzantine": byzantine}), 3)
-    assert sorted((len(batch.nodes), batch.rounds) for batch in batches) == [(9, 3), (11, 3)]
+    victims = [] if name in ("dissensus", "isolation") else [(9, 3)]  # These attacks read each victim's own inbox.
+    assert sorted((len(batch.nodes), batch.rounds) for batch in batches) == [*victims, (11, 3)]
 
 
 @pytest.mark.parametrize("job", ["rushing and late", "top-k"])

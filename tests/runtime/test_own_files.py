@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from benchmarks.speed.resume_opens import count_opens
-from dmtl.formats import _archives, _run_files, host_files
+from dmtl.formats import _archives, _reading, host_files
 from dmtl.formats._run_files import choose_files
 from dmtl.formats.host_files import HostFiles, Stamp
 from dmtl.runtime import _own_files
@@ -67,7 +67,7 @@ def select_states(files, ranks):
 @pytest.mark.parametrize("is_cyclic", [False, True])
 def test_a_process_opens_no_more_files_at_1024_ranks_than_at_128(tmp_path, write, monkeypatch, is_cyclic):
     opens = Mock(wraps=_archives.open_regular)
-    for module in (_archives, _run_files):
+    for module in (_archives, _reading):
         monkeypatch.setattr(module, "open_regular", opens)
     counts = []
     for size in (128, 1024):
