@@ -476,7 +476,8 @@ def _format_latex(table: Table) -> str:
             for name, value in zip(layout.rows, row, strict=True)
         ]
         lines.append(" & ".join([*labels, *map(_format_latex_cell, cells)]) + r" \\")
-    lines += [r"\bottomrule", r"\end{tabular}", r"\par\smallskip", r"\parbox{\linewidth}{\footnotesize\raggedright"]
+    lines += [r"\bottomrule", r"\end{tabular}", r"\par\smallskip\noindent"]
+    lines.append(r"\parbox{\linewidth}{\footnotesize\raggedright")
     (_, headline), *entries = _list_legend_entries(table)
     metric = name_metric(layout.metric)
     for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
