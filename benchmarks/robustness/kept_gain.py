@@ -35,12 +35,7 @@ from dmtl.study.related import SETS, load_related_tasks
 
 METHODS = {
     "auto": ("auto",),
-    "others": (
-        "empirical-bayes",
-        "network-lasso:strength=0.1",
-        "laplacian:strength=1",
-        "laplacian:strength=1/gate-cap-anchor",
-    ),
+    "others": ("empirical-bayes", "network-lasso", "laplacian", "laplacian/gate-cap-anchor"),
 }
 
 

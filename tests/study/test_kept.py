@@ -29,14 +29,14 @@ def test_stored_errors_are_measured_again():
         errors[ALONE, "groups", NONE][0], abs=1e-4
     )
     places = [("auto", "groups", NONE), ("auto", "groups", "sign-flip")]
-    places += [("network-lasso:strength=0.1", "groups", "label-flip")]
+    places += [("network-lasso", "groups", "label-flip")]
     (found,) = measure_errors(places, [seed], "", 1)
     for place in places:
         assert found[place][0] == pytest.approx(errors[place][0], rel=0.01)
 
 
 def test_the_default_defence_keeps_a_gain_and_a_named_screen_its_stored_error():
-    cells = [(f"laplacian:strength=1/{screen}", "groups", "sign-flip") for screen in ("auto", "gate-cap-anchor")]
+    cells = [(f"laplacian/{screen}", "groups", "sign-flip") for screen in ("auto", "gate-cap-anchor")]
     (errors,) = measure_errors(cells, KEPT.seeds[:1], "", 1)
     assert errors[cells[0]][0] < KEPT.read_reference_errors("groups")[ALONE][0]
     assert errors[cells[1]][0] == pytest.approx(KEPT.read_published_errors()[cells[1]][0], rel=0.01)
