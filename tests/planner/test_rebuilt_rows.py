@@ -9,6 +9,7 @@ from dmtl.algorithms.common.slopes import compute_null_gradient
 from dmtl.core.node import Node
 from dmtl.data._exposure import blend_exposed_rows
 from dmtl.planner.building.rank_tasks import RankTasks
+from dmtl.planner.common.saved_models import read_models
 from dmtl.planner.methods.alone import score_baseline
 from dmtl.planner.methods.summed_rows import SummedRows
 from dmtl.results.earlier.states import list_upgrades
@@ -191,3 +192,29 @@ def test_a_state_without_the_last_step_is_read_into_its_wrapper(tmp_path):
         stored | {"format": np.array(20)}, lambda _: flatten_to_arrays(make_checkpoint(state)), node
     )
     assert (upgraded["model.inner.round"], upgraded["model.is_finished"]) == (7, False)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "loss"), [("local", "least-squares"), ("mixed-model", "least-squares"), ("local", "hinge")]
+)
+def test_a_later_run_does_not_start_from_the_model_of_a_rare_row(algorithm, loss, tmp_path):
+    def find_starts(rare_row, min_count):
+        """Two rows that are blended together swap their rare values, so only the true rows differ."""
+        folder = tmp_path / f"{rare_row}-{min_count}"
+        folder.mkdir()
+        for site in range(3):
+            table = draw_site(60, site)
+            table = table.assign(y=1 * (table.y > 0)) if loss == "hinge" else table
+            table.loc[:1, "y"] = [0, 1]
+            rows = np.arange(60)
+            first, second = (rows >= 30, rows % 2) if site else (rows == rare_row, rows == 1 - rare_row)
+            table.assign(first=1 * first, second=1 * second).to_csv(folder / f"{site}.csv", index=False)
+        settings = {"data": f"{folder},target=y,min_count={min_count}", "test": 0.0, "task": loss}
+        out = tmp_path / "runs" / folder.name
+        dmtl.simulate(**settings, algorithm=algorithm, out=out)
+        later = dmtl.plan(dmtl.Config(**settings, algorithm="diffusion:step_size=0.1", start_from=str(out)))
+        assert later.node(1).first == pytest.approx(read_models(out)["1"].models[0])
+        return later.node(0).first
+
+    assert find_starts(0, 3) == pytest.approx(find_starts(1, 3), abs=1e-6)
+    assert find_starts(0, 1) != pytest.approx(find_starts(1, 1), abs=1e-3)

@@ -8,7 +8,7 @@ mean, deviation       (p,) the scale of the features: a feature is (x - mean) / 
 filling               (p,) replaces missing features, if the data had missing values
 marginals             (g + 1, p) of --features auto: the agreed distribution of each feature; see ``_dictionary``
 training_moments      (2, p) mean and deviation of the features in the task's rows, for the linear models of auto
-sent_model            (d,) of a site that blends rows: its model before the last step, for --start-from
+sent_model            (d,) of a site with rare rows: a model of its blended rows, for --start-from
 count_limits          (k, 3 + q) the limit on the counts that each model predicts; see ``tasks._count_limit``
 statistics.0 ..       (s,) means and variances of the batch norms of a neural network, where it has any
 own.*, population.*   the posterior and the population of a mixed model; see ``common.stored_inference``
@@ -39,10 +39,10 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
 from dmtl.data.tables.schema import Schema
+from dmtl.formats._archives import Place
 from dmtl.formats._population_file import read_population_file
 from dmtl.formats._reading import UnreadableError, skip_if_absent
 from dmtl.formats._run_files import ChosenFiles, choose_files
-from dmtl.formats.host_files import Place
 from dmtl.formats.numbers import NewerFormatError, check_format_number
 from dmtl.formats.settings import fill_format_defaults
 from dmtl.inputs.files import read_text

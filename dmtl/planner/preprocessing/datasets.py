@@ -217,6 +217,13 @@ class Datasets(ScaledRows, HashedRows):
     def _is_poisoned(self, rank: int) -> bool:
         return rank in self.byzantine and bool(self.byzantine[rank].poison)
 
+    def blend_unsent_rows(self, rank: int) -> Dataset | None:
+        """Return the blended data of a rank that learns from rare rows because it sends no models, or else None."""
+        if self.sends_models or not self._hides_rows:
+            return None
+        blended = self._blend_exposed_rows(data := self.prepare_dataset(rank), rank)
+        return None if blended is data or np.array_equal(blended.x, data.x) else blended
+
     def first_model(self, rank: int, parameter_count: int) -> Vec:
         """Return a rank's initial model from ``--start-from``; raise ConfigError if it has the wrong size."""
         model = self._earlier_run.first_model(self.get_label(rank))

@@ -15,13 +15,9 @@ from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
 from dmtl.data._exposure import blend_exposed_rows, find_rare_columns
 from dmtl.data.pool import Dataset
-from dmtl.data.scale import (
-    Statistics,
-)
+from dmtl.data.scale import Statistics
 from dmtl.data.sparse import is_sparse
-from dmtl.data.split import (
-    is_training,
-)
+from dmtl.data.split import is_training
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import get_column_name
@@ -116,7 +112,11 @@ class DisclosedRows(SplitRows):
     @property
     def guards_models(self) -> bool:
         """Whether models must not show rows. With an epsilon noise hides them, and no row may change another."""
-        return self.sends_models and self._gate.is_active and not self.config.algorithm.get("epsilon")
+        return self.sends_models and self._hides_rows
+
+    @property
+    def _hides_rows(self) -> bool:
+        return self._gate.is_active and not self.config.algorithm.get("epsilon")
 
     def check_row_count(self, rank: int) -> None:
         """Raise CompatibilityError if a local rank would send models of fewer rows than the minimum count."""
@@ -136,10 +136,11 @@ class DisclosedRows(SplitRows):
         targets = data.y[:, None] == np.arange(data.classes) if data.classes else data.y[:, None]
         rng = make_rng(self.config.seed, Purpose.PARTITION, round=2)
         x = blend_exposed_rows(data.x, targets.astype(np.float64), self.pool.min_count, rng)
+        notes = self.summary_notes if self.sends_models else {}
         if find_rare_columns(x, None, self.pool.min_count).any():
-            self.summary_notes[rank] = "has too many rows with rare values to hide them, so its models can show them"
+            notes[rank] = "has too many rows with rare values to hide them, so its models can show them"
         elif count := np.count_nonzero((x != data.x).any(axis=1)):
-            self.summary_notes[rank] = (
+            notes[rank] = (
                 f"enters {count} of its rows into the rounds with features averaged over min_count="
                 f"{self.pool.min_count} rows or more, lest its messages show a row with a rare class or value"
             )

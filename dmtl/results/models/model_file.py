@@ -14,14 +14,16 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl.algorithms._alone import fit_baseline_models
 from dmtl.core._inference import MAX_POPULATION_BYTES, Caution, Inference
+from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import get_pixel_range
 from dmtl.formats._population_file import name_population_file, read_population_file
 from dmtl.formats.table import FORMAT
-from dmtl.planner.checked_run import ends_on_true_rows, get_datasets
+from dmtl.planner.checked_run import ends_on_true_rows, get_datasets, get_tasks
 from dmtl.planner.common.saved_models import Facts, Model
 from dmtl.planner.common.stored_inference import (
     OwnPosterior,
@@ -49,8 +51,18 @@ def extract_model(plan: Plan, node: Node, state: NodeState) -> Model | None:
     models, shares = node.algorithm.predictors(state.model)
     inference = node.algorithm._inference(state.model, node.task)
     model = _assemble_model(plan, node, models, shares, inference, node.algorithm._get_caution(state.model))
-    is_refitted = ends_on_true_rows(plan) and node.view.rank in get_datasets(plan, final=True).summary_notes
-    return model._replace(sent_model=node.algorithm._get_iterate(state.model)) if is_refitted else model
+    return model._replace(sent_model=_find_model_to_send(plan, node, state))
+
+
+def _find_model_to_send(plan: Plan, node: Node, state: NodeState) -> Vec | None:
+    """Return the model that ``--start-from`` takes in place of one that has seen rare rows, or None if it has not."""
+    data = get_datasets(plan, final=True)
+    if ends_on_true_rows(plan) and node.view.rank in data.summary_notes:
+        return node.algorithm._get_iterate(state.model)
+    if (blended := data.blend_unsent_rows(node.view.rank)) is None:
+        return None
+    task = get_tasks(plan).settings.build(blended)
+    return fit_baseline_models([task])[0] if (plan.config.task or {})["name"] in LINEAR_LOSSES else np.zeros(task.dim)
 
 
 def pack_model(
