@@ -14,7 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import array_shapes, arrays, floating_dtypes, integer_dtypes, unicode_string_dtypes
 
-from dmtl.formats.host_files import Place, get_host_prefix
+from dmtl.formats._archives import Place
+from dmtl.formats.host_files import get_host_prefix
 from dmtl.results.storage.files import read_arrays
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked

@@ -15,8 +15,9 @@ import pytest
 
 from dmtl import join, load, spawn
 from dmtl.formats import host_files
+from dmtl.formats._archives import Stamp
 from dmtl.formats._run_files import choose_files, compute_start_key
-from dmtl.formats.host_files import HostFiles, Stamp
+from dmtl.formats.host_files import HostFiles
 from dmtl.results.scores.reader import read_run
 from dmtl.results.storage.files import read_events, read_rank_logs
 from dmtl.results.storage.resumed_loops import append_continuations

@@ -11,8 +11,9 @@ import pytest
 
 from benchmarks.speed.resume_opens import count_opens
 from dmtl.formats import _archives, _reading, host_files
+from dmtl.formats._archives import Stamp
 from dmtl.formats._run_files import choose_files
-from dmtl.formats.host_files import HostFiles, Stamp
+from dmtl.formats.host_files import HostFiles
 from dmtl.runtime import _own_files
 from dmtl.runtime._own_files import choose_own_files
 from dmtl.runtime.connected import Connected

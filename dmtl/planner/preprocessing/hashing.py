@@ -9,9 +9,7 @@ from itertools import pairwise
 import numpy as np
 
 from dmtl.data.sparse import get_storage_arrays
-from dmtl.data.split import (
-    number_groups,
-)
+from dmtl.data.split import number_groups
 from dmtl.planner.common.caches import cache_on_instance
 from dmtl.planner.common.rough import hash_distributed_rows, hash_rows_roughly
 from dmtl.planner.preprocessing.disclosure import DisclosedRows

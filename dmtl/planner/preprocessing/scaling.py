@@ -32,9 +32,7 @@ from dmtl.data.scale import (
     standardise,
 )
 from dmtl.data.sparse import is_sparse
-from dmtl.data.split import (
-    fill_missing_features,
-)
+from dmtl.data.split import fill_missing_features
 from dmtl.planner.checks.data_warnings import get_column_name
 from dmtl.planner.common.caches import cache_on_instance
 from dmtl.planner.common.earlier_run import EarlierRun

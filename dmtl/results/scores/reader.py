@@ -19,8 +19,8 @@ from numpy.typing import NDArray
 from dmtl.algorithms.wrappers._search_record import Search
 from dmtl.core.errors import NeverStoredError, ResultsError
 from dmtl.core.types import Vec
+from dmtl.formats._archives import Place
 from dmtl.formats._run_files import COPY_ADVICE
-from dmtl.formats.host_files import Place
 from dmtl.inputs.kinds import Kind
 from dmtl.inputs.text import add_nodes, escape_controls, format_ranks
 from dmtl.results.scores.class_scores import ClassScores

@@ -37,8 +37,9 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Vec
+from dmtl.formats._archives import Place
 from dmtl.formats._run_files import ChosenFiles, choose_files
-from dmtl.formats.host_files import HostFiles, Place
+from dmtl.formats.host_files import HostFiles
 from dmtl.formats.migration import migrate_settings
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.formats.settings import map_specs

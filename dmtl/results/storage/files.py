@@ -28,10 +28,10 @@ import numpy as np
 from numpy.lib import format as npy
 
 from dmtl.core.errors import ResultsError
+from dmtl.formats._archives import MAX_ARCHIVE_BYTES, Place
 from dmtl.formats._reading import decode_event, read_event_lines, skip_if_absent
 from dmtl.formats._run_files import ChosenFiles, choose_files, compute_start_key
 from dmtl.formats.events import upgrade_event
-from dmtl.formats.host_files import MAX_ARCHIVE_BYTES, Place
 from dmtl.formats.migration import complete_settings
 from dmtl.formats.numbers import refuse_newer_format
 from dmtl.inputs.files import read_text
