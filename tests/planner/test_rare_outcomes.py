@@ -135,3 +135,23 @@ def test_sites_with_too_few_shared_rows_for_their_folds_are_scored_on_all_rows(t
     tables = [pd.DataFrame(rng.normal(size=(28, 2)), columns=["x", "y"]) for _ in range(4)]
     tables = [table.assign(treated=1 * (table.index < 2)) for table in tables]
     assert fit(tables, tmp_path, folds=5).summary().validation.rows == 4 * 28
+
+
+@pytest.mark.parametrize("seed", [2, 30, 138, 152])
+def test_honest_clinics_are_not_accused_where_few_show_events(seed, tmp_path):
+    """Two or three of ten clinics show events. These draws lack a rare stage, or have most events at one clinic."""
+    rng, tables = np.random.default_rng(seed), []
+    for _ in range(10):
+        rows = int(np.clip(rng.lognormal(4.8, 0.8), 50, 900))
+        age, sex = rng.normal(60 + 5 * rng.normal(), 12, rows), rng.choice(["f", "m"], rows)
+        stage = rng.choice([*"ABCD"], rows, p=[0.55, 0.3, 0.12, 0.03])
+        table = pd.DataFrame({"age": age, "sex": sex, "stage": stage, "bmi": rng.normal(27, 4, rows)})
+        level = (-4.6 if seed < 100 else -4.0) + 0.4 * rng.normal()
+        scores = level + 0.05 * (age - 60) + table.stage.map({"A": 0, "B": 0.4, "C": 1, "D": 1.5})
+        table["y"] = 1 * (rng.random(rows) < expit(scores))
+        table.loc[rng.random(rows) < 0.08, "bmi"] = np.nan
+        tables.append(table.round(4))
+    result = fit(tables, tmp_path)
+    assert not result.summary().flagged
+    assert not [note for note in result.summary().notes if "separated" in note]
+    assert result.effects.estimate["age"] == pytest.approx(0.05, abs=3 * result.effects.se["age"])

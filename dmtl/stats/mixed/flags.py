@@ -189,8 +189,9 @@ class _Judge:
 
         ranks = self._fit.tasks.ranks[is_selected]
         scales = self._scales[is_selected]
+        min_scale = 1.0 if self._fit.design.has_rare_outcomes else MIN_SCALE  # Hidden events scatter too little.
         test_counts = np.clip(np.count_nonzero(z_scores, axis=1), 1, 2 * ranks)
-        z_scores = (z_scores - self._centres[is_selected]) * (z_scores != 0) / np.maximum(scales, MIN_SCALE)
+        z_scores = (z_scores - self._centres[is_selected]) * (z_scores != 0) / np.maximum(scales, min_scale)
         mean_squares = mean_squares / np.maximum(np.mean(scales**2, axis=1), 1.0)
         mean_squares /= self._usual_mean_squares[is_selected]
         dof = SCALE_DOF * len(self._weights)

@@ -66,7 +66,8 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
     variances = columns.variances
     # A column that is constant within tasks has no size at the task whose value is the typical one.
     sizes = (variances + columns.means**2) * (np.median(variances, axis=0) > 0)
-    is_out_of_range = _find_means_above_gap(columns.means, variances) | _find_means_above_gap(-columns.means, variances)
+    spreads = np.maximum(variances, 1.0) if design.has_rare_outcomes else variances  # Few events show no rare level.
+    is_out_of_range = _find_means_above_gap(columns.means, spreads) | _find_means_above_gap(-columns.means, spreads)
     if design.groups:  # A basis function may be next to zero at most tasks.
         is_line = np.array([kind == 0 for kind, _ in design.groups])
         variances = variances * is_line
