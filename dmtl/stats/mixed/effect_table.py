@@ -34,6 +34,8 @@ SEPARATED_SIZE = 1.5
 
 That is about the step of an indicator.
 """
+MIN_SCATTERING_TASKS, ABSURD_SIZE = 8, 5.0
+"""The scores of fewer tasks agree by chance, so an effect must exceed this size per unit or standard deviation."""
 
 
 def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
@@ -74,9 +76,7 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
         "estimate": estimates,
         "error": np.where(is_determined, np.sqrt(errors.variances), np.inf),
         "dof": errors.dof,
-        "is_separated": is_determined
-        & (not design.has_noise)
-        & _find_separated_effects(np.abs(estimates) * steps, errors),
+        "is_separated": is_determined & _find_separated_effects(regression, np.abs(estimates), steps, errors),
         "within": within_effects,
         "between": between_effects,
         **_compute_certificate_columns(findings, combinations, offsets, missing_count),
@@ -200,11 +200,18 @@ def _compare_within_and_between(regression: Regression, combinations: Mat) -> tu
     return np.where(is_different, within_effects, np.inf), np.where(is_different, within_effects + differences, np.inf)
 
 
-def _find_separated_effects(sizes: Vec, errors: Errors) -> Mask:
+def _find_separated_effects(regression: Regression, sizes: Vec, steps: Vec, errors: Errors) -> Mask:
     """Return a mask (m,) of the effects without a finite estimate, such as that of a group without any event.
 
     Where outcomes are separated, the gradients of all tasks point the same way, so these scores hardly scatter. A
     single exception raises the scatter to about its expectation.
     """
-    is_separated: Mask = (errors.scatter < SEPARATED_SCATTER) & (sizes > SEPARATED_SIZE)
+    design, tasks = regression.design, regression.tasks
+    is_separated: Mask = (errors.scatter < SEPARATED_SCATTER) & (sizes * steps > SEPARATED_SIZE)
+    is_separated &= not design.has_noise
+    if len(tasks.rows[screen.find_peers(tasks, design)]) < MIN_SCATTERING_TASKS:
+        is_separated &= sizes * np.maximum(steps / 2, 1.0) > ABSURD_SIZE
+        if design.has_intercept:  # That of a rare outcome is large anyway.
+            by_class = is_separated.reshape(design.scores, -1)
+            by_class[:, 0] &= by_class[:, 1:].any(axis=1)
     return is_separated

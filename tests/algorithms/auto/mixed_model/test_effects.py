@@ -274,3 +274,15 @@ def test_the_far_edge_of_an_honest_camp_is_not_flagged(tmp_path):
     assert done.code == 0
     assert "800 honest ranks" in done.stderr
     assert "fit the others" not in done.stderr
+
+
+@pytest.mark.parametrize("loss", ["logistic", "poisson"])
+def test_few_tasks_whose_scores_agree_by_chance_are_not_separated(loss):
+    for seed in range(30):
+        rng = np.random.default_rng(seed)
+        study = draw_plain(rng, 4, rows=60, loss=loss)
+        study.x[:, 1] = np.arange(len(study.y)) % 3 == 0
+        study.y[:] = sites.draw_outcomes(rng, 1.2 * study.x[:, 0] - 1, loss)
+        assert not tabulate(study).is_separated.any(), seed
+    study.y[study.x[:, 1] > 0] = 0
+    assert tabulate(study).is_separated.tolist() == [0, 0, 1]
