@@ -59,6 +59,8 @@ def estimate_strengths(plan: Plan, log: DecisionLog, method: Method, facts: RunF
     values = {setting: float(f"{value:.2g}") for setting, value in values.items()}  # Machines differ in later digits.
     listing = ",".join(f"{setting}={value:g}" for setting, value in values.items())
     reason = f"{name!r} takes {listing} from the noise of the tasks and the spread between them."
+    if getattr(method, "relations", "") == "graph" and is_unstated(log, method, "relations"):
+        reason += f" Its relations are the graph's; {name}:relations=learned with --tune learns them, as in its paper."
     reason = add_brief(reason, f"estimated {listing}.")
     return [Decision(METHOD_PREFIX + setting, value, reason, Notice.LOG) for setting, value in values.items()]
 

@@ -138,3 +138,9 @@ def test_laplacian_learns_its_strength_unless_a_setting_needs_a_fixed_one():
 )
 def test_classifiers_and_directed_graphs_get_an_estimate(algorithm, settings):
     assert any("spread between them" in note for note in plan(algorithm, **settings).notes)
+
+
+@pytest.mark.parametrize(("algorithm", "is_said"), [("dmtrl", True), ("mocha", True), ("dmtrl:relations=graph", False)])
+def test_a_bare_name_says_that_its_paper_learns_the_relations(algorithm, is_said):
+    reasons = [decision.reason for decision in dmtl.plan(dmtl.Config(algorithm=algorithm)).decisions]
+    assert any(":relations=learned" in reason for reason in reasons) == is_said
