@@ -26,10 +26,9 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.task._extensions import Classifier
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data._repeats import count_repeats
 from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.sparse import append_ones_column, get_stored_entries, is_sparse
-from dmtl.data.split import draw_held_out
+from dmtl.data.split import count_repeats, draw_held_out
 from dmtl.tasks._row_values import refuse_unused_row_values, validate_row_values
 
 Targets = NDArray[np.floating[Any]]

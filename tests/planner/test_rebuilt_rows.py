@@ -218,3 +218,15 @@ def test_a_later_run_does_not_start_from_the_model_of_a_rare_row(algorithm, loss
 
     assert find_starts(0, 3) == pytest.approx(find_starts(1, 3), abs=1e-6)
     assert find_starts(0, 1) != pytest.approx(find_starts(1, 1), abs=1e-3)
+
+
+@pytest.mark.parametrize(("columns", "features"), [(100, None), (0, "auto")])
+def test_blended_rows_do_not_pass_for_a_lack_of_noise_in_a_wide_model(columns, features, tmp_path):
+    rng = np.random.default_rng(0)
+    effects = rng.normal(size=15)
+    for site in range(6):
+        levels = rng.zipf(1.4, 120) % 15
+        table = draw_site(120, site, 3 + columns).assign(level=[f"z{level}" for level in levels])
+        table.assign(y=table.y / 2 + table.x1 + 2 * effects[levels]).to_csv(tmp_path / f"{site}.csv", index=False)
+    summary = dmtl.simulate(data=f"{tmp_path},target=y,categories=onehot,min_count=3", features=features).summary()
+    assert summary.test_rmse.mean() < summary.alone.mean()

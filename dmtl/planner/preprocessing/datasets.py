@@ -23,14 +23,11 @@ from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import coarsen_report, is_dictionary, make_dictionary, make_empty_report
 from dmtl.data._dictionary import Dictionary, agree_on_marginals, describe_marginals
-from dmtl.data._repeats import count_repeats
 from dmtl.data.collective import ROWS
 from dmtl.data.features import map_features
 from dmtl.data.pool import Dataset
-from dmtl.data.split import (
-    cast_dataset,
-    replace_training_rows,
-)
+from dmtl.data.sparse import is_sparse
+from dmtl.data.split import cast_dataset, count_repeats, replace_training_rows
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import warn_of_large_inputs, warn_of_missing_values, warn_of_scales
 from dmtl.planner.common.caches import cache_on_instance
@@ -159,15 +156,16 @@ class Datasets(ScaledRows, HashedRows):
         blocks = [ranks[start : start + self.block_size] for start in ranks[:: self.block_size]]
         return [digest for block in blocks for digest in self._hash_rows(block)]
 
-    def prepare_dataset(self, rank: int, is_alone: bool = False) -> Dataset:
+    def prepare_dataset(self, rank: int, is_alone: bool = False, must_blend: bool = False) -> Dataset:
         """Return a rank's local data as its task sees them. A rank that ``is_alone`` has no rows to hide."""
         data = (
             self._prepare_with_common_test_set(rank)
             if self.config.test_set == "common"
             else self._prepare_clean_data(rank)
         )
-        if self.guards_models and not is_alone:
-            data = self._blend_exposed_rows(data, rank)
+        features = self.agree_on_dictionary() or self.features
+        if must_blend or (self.guards_models and not is_alone):
+            data = self._blend_exposed_rows(data, rank, features)
         if rank in self.byzantine and (poison := self.byzantine[rank].poison):
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = replace_training_rows(data, self._prepare_clean_data(source))
@@ -178,7 +176,6 @@ class Datasets(ScaledRows, HashedRows):
                 data = reverse_counts(data, poison.share, rng)
             else:
                 data = poison(data, rng)
-        features = self.agree_on_dictionary() or self.features
         return cast_dataset(map_features(data, features) if features else data, self.config.dtype)
 
     def _prepare_with_common_test_set(self, rank: int) -> Dataset:
@@ -221,8 +218,8 @@ class Datasets(ScaledRows, HashedRows):
         """Return the blended data of a rank that learns from rare rows because it sends no models, or else None."""
         if self.sends_models or not self._hides_rows:
             return None
-        blended = self._blend_exposed_rows(data := self.prepare_dataset(rank), rank)
-        return None if blended is data or np.array_equal(blended.x, data.x) else blended
+        x, blended = self.prepare_dataset(rank).x, self.prepare_dataset(rank, must_blend=True)
+        return None if is_sparse(x) or np.array_equal(blended.x, x, equal_nan=True) else blended
 
     def first_model(self, rank: int, parameter_count: int) -> Vec:
         """Return a rank's initial model from ``--start-from``; raise ConfigError if it has the wrong size."""

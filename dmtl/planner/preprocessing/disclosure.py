@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, make_rng
-from dmtl.core.types import Mask, Vec
+from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
 from dmtl.data._exposure import blend_exposed_rows, find_rare_columns
 from dmtl.data.pool import Dataset
@@ -129,7 +129,7 @@ class DisclosedRows(SplitRows):
                 + "."
             )
 
-    def _blend_exposed_rows(self, data: Dataset, rank: int) -> Dataset:
+    def _blend_exposed_rows(self, data: Dataset, rank: int, features: Callable[[Mat], Mat] | None) -> Dataset:
         """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
         if is_sparse(data.x) or (self.config.task or {}).get("name") not in (*LINEAR_LOSSES, "hinge"):
             return data
@@ -150,7 +150,9 @@ class DisclosedRows(SplitRows):
         # A stream keeps its targets, because it is scored on these rows.
         y, is_blended = data.y.astype(np.float64), (x != data.x).any(axis=1)
         cells = np.unique(x[is_blended], axis=0, return_inverse=True)[1].ravel()
-        y[is_blended] = (np.bincount(cells, y[is_blended]) / np.bincount(cells))[cells]
+        # Equal rows have no residual, so they would pass for a lack of noise where few others have one.
+        if len(y) - (features(x[:1]) if features else x).shape[1] > 2 * (len(cells) - len({*cells})):
+            y[is_blended] = (np.bincount(cells, y[is_blended]) / np.bincount(cells))[cells]
         return replace(data, x=x, y=y)
 
     def list_private_notes(self, ranks: Sequence[int]) -> list[str]:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
 from math import hypot
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -35,10 +36,12 @@ from dmtl.data.sparse import is_sparse
 from dmtl.data.split import fill_missing_features
 from dmtl.planner.checks.data_warnings import get_column_name
 from dmtl.planner.common.caches import cache_on_instance
-from dmtl.planner.common.earlier_run import EarlierRun
 from dmtl.planner.common.saved_models import Model
 from dmtl.planner.preprocessing.disclosure import Gather
 from dmtl.planner.preprocessing.imputation import ImputedRows, has_gaps
+
+if TYPE_CHECKING:
+    from dmtl.planner.common.earlier_run import EarlierRun
 
 
 class ScaledRows(ImputedRows):
@@ -232,4 +235,6 @@ class ScaledRows(ImputedRows):
 
     @cached_property
     def _earlier_run(self) -> EarlierRun:
+        from dmtl.planner.common.earlier_run import EarlierRun  # Other runs need not load it.
+
         return EarlierRun(self.config.start_from)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -27,13 +27,15 @@ from dmtl.data.synthetic import Synthetic
 from dmtl.inputs.text import quote_names
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph, Links, to_links
-from dmtl.planner.common.earlier_run import EarlierRun
 from dmtl.planner.common.placement import agree_on_placement
 from dmtl.planner.common.privacy_budget import has_epsilon
 from dmtl.planner.stages.seating import Seating, Seats, list_codes
 from dmtl.settings.config import Config
 from dmtl.settings.specs import Spec, complete_spec, describe_as_spec, make_from_spec, make_optional
 from dmtl.tasks._row_values import check_row_value_support
+
+if TYPE_CHECKING:
+    from dmtl.planner.common.earlier_run import EarlierRun
 
 NATURAL = {"name": "natural"}
 """The partition that gives each rank one task."""
@@ -117,7 +119,11 @@ def read_rows(
     if collective:
         is_exchanged = collective.size > 1 and (data.own or data.splits)
         collective.has_epsilon = has_epsilon(config.algorithm) and is_exchanged and not config.force
-    earlier_run = EarlierRun(config.start_from) if config.start_from else None
+    earlier_run = None
+    if config.start_from:
+        from dmtl.planner.common.earlier_run import EarlierRun  # Other runs need not load it.
+
+        earlier_run = EarlierRun(config.start_from)
     source = _adapt_source(data, config, earlier_run)
     assigner = Seating(generator, make_graph, config.seed, data.own or source.own)
     assignment = Seats([])
