@@ -18,13 +18,7 @@ from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MAX_RANKS
 from dmtl.settings.byzantine_count import is_task_name
 from dmtl.settings.registry import find_component
-from dmtl.settings.settings import (
-    DEFAULTS,
-    SPEC_KEYS,
-    apply_overrides,
-    mark_stated,
-    normalise_specs,
-)
+from dmtl.settings.settings import DEFAULTS, SPEC_KEYS, apply_overrides, mark_stated, normalise_specs
 from dmtl.settings.shorthands import make_unknown_setting_error
 from dmtl.settings.specs import MAX_INTEGER, Spec
 from dmtl.settings.translation import is_method_open, translate_components

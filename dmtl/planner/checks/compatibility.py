@@ -19,18 +19,7 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, make_rng
-from dmtl.core.task import (
-    Clipping,
-    Curved,
-    Dual,
-    Proximable,
-    Reweighting,
-    Smooth,
-    Task,
-    Weighted,
-    Windowed,
-    as_task,
-)
+from dmtl.core.task import Clipping, Curved, Dual, Proximable, Reweighting, Smooth, Task, Weighted, Windowed, as_task
 from dmtl.core.types import Algorithm, Compressor, Method, Needs, Screen
 from dmtl.inputs.kinds import Kind, get_remedy, tag_sentence
 from dmtl.network.conditions import Conditions

@@ -15,11 +15,7 @@ from dmtl.algorithms import wrappers
 from dmtl.core._screen_result import TRUST_REMEDY
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
-from dmtl.core.task import (
-    Halving,
-    PlainTask,
-    Task,
-)
+from dmtl.core.task import Halving, PlainTask, Task
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.inputs.kinds import Change, add_remedy, drop_remedy, get_remedy
 from dmtl.network.time_varying.changing_graph import ChangingGraph

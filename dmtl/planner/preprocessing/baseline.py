@@ -11,10 +11,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.data._gaps import Population
-from dmtl.data.scale import (
-    Scale,
-    Statistics,
-)
+from dmtl.data.scale import Scale, Statistics
 from dmtl.planner.common.caches import cache_on_instance
 from dmtl.planner.preprocessing.scaling import ScaledRows
 

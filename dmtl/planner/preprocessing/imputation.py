@@ -12,15 +12,9 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data._gaps import KnownValues, Population, describe_observed_values, estimate_population
 from dmtl.data.pool import Dataset
-from dmtl.data.scale import (
-    Statistics,
-    compute_statistics,
-)
+from dmtl.data.scale import Statistics, compute_statistics
 from dmtl.data.sparse import get_stored_entries
-from dmtl.data.split import (
-    fill_missing_features,
-    is_training,
-)
+from dmtl.data.split import fill_missing_features, is_training
 from dmtl.inputs.advice import advise
 from dmtl.planner.checks.data_warnings import get_column_name
 from dmtl.planner.common.caches import bind_weakly, cache_on_instance

@@ -17,11 +17,7 @@ from dmtl.core.types import Mat
 from dmtl.data._shared_rows import draw_shared_parts
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
-from dmtl.data.scale import (
-    Statistics,
-    compute_image_statistics,
-    compute_statistics,
-)
+from dmtl.data.scale import Statistics, compute_image_statistics, compute_statistics
 from dmtl.data.sparse import get_stored_entries, is_sparse
 from dmtl.data.split import (
     FIRST_HALF,
