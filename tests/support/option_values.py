@@ -53,7 +53,7 @@ EXPERIMENT = {
     "--lr-decay": ("0.95 --step-size 0.02",),
     "--local-steps": ("2 --algorithm fedavg-gossip",),
     "--tune": ("l2", "--algorithm laplacian"),
-    "--tune-folds": ("2 --tune l2",),
+    "--tune-folds": ("2 --tune l2 --screen none",),
     "--private": ("head --loss mlp:hidden=3 --step-size 0.05",),
     "--personalise": FLAG,
     "--no-personalise": FLAG,

@@ -51,7 +51,8 @@ def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine:
     obstacle = next((name for name, is_present in obstacles.items() if is_present), "")
     if config.tune_folds:
         if obstacle and config.tune_folds > 1:
-            raise CompatibilityError(f"--tune-folds {config.tune_folds} does not work with {obstacle}. Give 1.")
+            way_out = "1, or --screen none" if obstacle.endswith("or a screen") and not has_byzantine else "1"
+            raise CompatibilityError(f"--tune-folds {config.tune_folds} does not work with {obstacle}. Give {way_out}.")
         return Decision("tune_folds", config.tune_folds, "these folds were asked for.")
     loss = config.task or {}
     is_convex = loss.get("name") in _CONVEX_LOSSES and not loss.get("batch")
