@@ -23,7 +23,7 @@ from dmtl.tasks.least_squares import LeastSquares
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")  # the result has them too
 
 CAP = 0.2
-METHODS = [PDMM(cap=CAP), DADMM(cap=CAP), MOCHA(delta=0.0, cap=CAP), NetworkLasso(CAP, guard=0)]
+METHODS = [PDMM(cap=CAP), DADMM(cap=CAP), MOCHA(strength=1.0, delta=0.0, cap=CAP), NetworkLasso(CAP, guard=0)]
 every = pytest.mark.parametrize("method", METHODS, ids=lambda method: type(method).__name__)
 GRAPH = nx.wheel_graph(5)
 

@@ -5,6 +5,7 @@ import pandas as pd
 import pytest
 
 import dmtl
+from dmtl.planner.choices.strength import _ESTIMATED_METHODS
 from dmtl.settings.registry import find_component, list_component_names
 from dmtl.study._shared_solver import has_own_solver
 
@@ -14,8 +15,9 @@ OWN_DEFAULTS = ("drom", "resilient-mtl")
 """These methods choose some settings only for their own class, since a subclass may take other steps."""
 METHODS = {name: (name, {}) for name in list_component_names("algorithm") if name not in OWN_DEFAULTS}
 METHODS["laplacian:strength=auto"] = ("laplacian", {"strength": "auto"})
-# --screen auto leaves a subclass its default strength, because strength=auto would bypass its own steps.
-METHODS["laplacian"] = ("laplacian", {"strength": 0.5})
+# A subclass keeps its default strengths, since it may have another penalty, and strength=auto would bypass its steps.
+for name in _ESTIMATED_METHODS:
+    METHODS[name] = (name, dict.fromkeys(find_component("algorithm", name).strengths, 0.5))
 CONDITIONS = {
     "plain": {},
     "delay": {"transport": "simulated-async", "link": "delay=0.05"},
@@ -31,7 +33,7 @@ def make_pair(label):
     class Child(parent):
         pass
 
-    return [method_class(**parent.example, **settings) for method_class in (parent, Child)]
+    return [method_class(**{**parent.example, **settings}) for method_class in (parent, Child)]
 
 
 def run(method, **settings):

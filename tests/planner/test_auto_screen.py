@@ -74,7 +74,7 @@ def test_the_defence_and_the_length_of_a_run_do_not_depend_on_the_attackers(meth
     assert calm[-2:] == ("", 60 if calm[0].get("strength") == "auto" else 300)
 
 
-@pytest.mark.parametrize("method", ["pdmm", "mocha", "network-lasso", "fedem"])
+@pytest.mark.parametrize("method", ["pdmm", "mocha:strength=1", "network-lasso", "fedem"])
 def test_honest_tasks_with_few_rows_keep_their_gain_under_the_screen(method):
     def measure_error(**settings):
         run = run_once("", SETTINGS | {"data": WIDE, "rounds": 100} | settings)
@@ -84,7 +84,7 @@ def test_honest_tasks_with_few_rows_keep_their_gain_under_the_screen(method):
     gain = alone - measure_error(algorithm=method, screen="average")
     chosen = plan(algorithm=method, data=WIDE).config.screen
     assert alone - measure_error(algorithm=method, screen=chosen) > 0.8 * gain > 0
-    assert alone - measure_error(algorithm=method) > (0.75 if method == "mocha" else 0.8) * gain
+    assert alone - measure_error(algorithm=method) > (0.75 if "mocha" in method else 0.8) * gain
 
 
 class Sent(NamedTuple):

@@ -85,16 +85,16 @@ def test_a_sample_of_ranks_is_the_same_in_any_process_and_is_named(monkeypatch):
 @pytest.mark.parametrize(
     ("method", "advice", "remedy"),
     [
-        ("dmtrl", "--tune choose its strength", "strength=0.01"),
-        ("pmtl", "--tune", "strength=0.01"),
-        ("dsml", *["threshold=0"] * 2),
+        ("dmtrl:strength=1", "--tune choose its strength", "dmtrl:strength=0.01"),
+        ("pmtl:strength=1", "--tune", "pmtl:strength=0.01"),
+        ("dsml", "threshold=0", "dsml:threshold=0"),
     ],
 )
 def test_a_run_that_loses_names_a_setting_that_helps(method, advice, remedy):
     options = ("--data", "synthetic:rows=40", "--ranks", "10", "--topology", "complete", "--rounds", "400")
     said = dmtl("run", *options, "--algorithm", method, "--out", "default").stderr
     assert advice in said.partition("this run is worse than that.")[2]
-    mended = dmtl("run", *options, "--algorithm", f"{method}:{remedy}", "--out", "mended").stderr
+    mended = dmtl("run", *options, "--algorithm", remedy, "--out", "mended").stderr
     before, after = (float(re.search(r"of 10 ranks: (\S+)", text)[1]) for text in (said, mended))
     assert after < 0.85 * before
 

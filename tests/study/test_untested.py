@@ -41,7 +41,7 @@ def list_findings(*arguments):
             ["The values complete and random-regular:d=6 of topology are the same graph."],
         ),
         (
-            "--over weights=metropolis,uniform --over topology=ring,star",
+            "--algorithm diffusion --over weights=metropolis,uniform --over topology=ring,star",
             ["The values metropolis and uniform of weights give identical results for topology=ring."],
         ),
         (

@@ -46,7 +46,7 @@ def test_a_smooth_loss_reaches_the_models_of_proximal_gradients():
     np.testing.assert_allclose(ours, theirs, atol=1e-4)
 
 
-@pytest.mark.parametrize("method", ["mocha", "dmtrl", "mocha:relations=learned"])
+@pytest.mark.parametrize("method", ["mocha:strength=1", "dmtrl", "mocha:relations=learned"])
 def test_steady_scores_end_a_run_sooner_and_near_its_limit(method):
     tasks = draw(Hinge())
     x = np.vstack([task.rows[:, :2] for task in tasks])
