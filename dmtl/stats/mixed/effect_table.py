@@ -19,6 +19,7 @@ from dmtl.stats.mixed.effects import Errors, Regression
 from dmtl.stats.mixed.findings import Findings
 from dmtl.stats.mixed.flags import FALSE_ALARM_RATE
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
+from dmtl.stats.mixed.summary import Design
 
 MAX_CERTIFIED_PARAMETERS = 64
 """With more parameters the certified intervals, whose cost grows with the third power, would take longer than the fit.
@@ -35,7 +36,9 @@ SEPARATED_SIZE = 1.5
 That is about the step of an indicator.
 """
 MIN_SCATTERING_TASKS, ABSURD_SIZE = 8, 5.0
-"""The scores of fewer tasks agree by chance, so an effect must exceed this size per unit or standard deviation."""
+"""The scores of fewer tasks agree by chance. An effect must then also exceed this size per unit or standard deviation,
+or have less information than a single event gives.
+"""
 
 
 def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
@@ -72,11 +75,15 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
         and design.features > 1
     ):
         within_effects, between_effects = _compare_within_and_between(regression, combinations)
+    is_suspect = (errors.scatter < SEPARATED_SCATTER) & (np.abs(estimates) * steps > SEPARATED_SIZE)
+    is_suspect &= not design.has_noise
+    # Whether such scores agree by chance or by separation, their scatter is no measure of the error.
+    variances = np.where(is_suspect, errors.model_variances, errors.variances)
     columns = {
         "estimate": estimates,
-        "error": np.where(is_determined, np.sqrt(errors.variances), np.inf),
+        "error": np.where(is_determined, np.sqrt(variances), np.inf),
         "dof": errors.dof,
-        "is_separated": is_determined & _find_separated_effects(regression, np.abs(estimates), steps, errors),
+        "is_separated": is_determined & _confirm_separation(is_suspect, design, np.abs(estimates), steps, errors),
         "within": within_effects,
         "between": between_effects,
         **_compute_certificate_columns(findings, combinations, offsets, missing_count),
@@ -200,18 +207,17 @@ def _compare_within_and_between(regression: Regression, combinations: Mat) -> tu
     return np.where(is_different, within_effects, np.inf), np.where(is_different, within_effects + differences, np.inf)
 
 
-def _find_separated_effects(regression: Regression, sizes: Vec, steps: Vec, errors: Errors) -> Mask:
-    """Return a mask (m,) of the effects without a finite estimate, such as that of a group without any event.
+def _confirm_separation(is_suspect: Mask, design: Design, sizes: Vec, steps: Vec, errors: Errors) -> Mask:
+    """Return a mask (m,) of the suspect effects without a finite estimate, such as that of a group without any event.
 
     Where outcomes are separated, the gradients of all tasks point the same way, so these scores hardly scatter. A
     single exception raises the scatter to about its expectation.
     """
-    design, tasks = regression.design, regression.tasks
-    is_separated: Mask = (errors.scatter < SEPARATED_SCATTER) & (sizes * steps > SEPARATED_SIZE)
-    is_separated &= not design.has_noise
-    if len(tasks.rows[screen.find_peers(tasks, design)]) < MIN_SCATTERING_TASKS:
-        is_separated &= sizes * np.maximum(steps / 2, 1.0) > ABSURD_SIZE
-        if design.has_intercept:  # That of a rare outcome is large anyway.
-            by_class = is_separated.reshape(design.scores, -1)
-            by_class[:, 0] &= by_class[:, 1:].any(axis=1)
+    has_many_tasks = errors.hidden_shares * MIN_SCATTERING_TASKS < 1
+    is_absurd = sizes * np.maximum(steps / 2, 1.0) > ABSURD_SIZE
+    lacks_events = errors.model_variances * np.maximum(steps, 1.0) ** 2 > 1
+    is_separated: Mask = is_suspect & (has_many_tasks | is_absurd | lacks_events)
+    if design.has_intercept:  # That of a rare outcome is large anyway.
+        by_class = is_separated.reshape(design.scores, -1)
+        by_class[:, 0] &= by_class[:, 1:].any(axis=1) | (has_many_tasks[0] and not design.has_rare_outcomes)
     return is_separated

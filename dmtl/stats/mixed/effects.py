@@ -59,7 +59,10 @@ class Errors(NamedTuple):
     model_dof: Vec
     """The degrees of freedom if the fitted variances were used alone."""
     scatter: Vec
-    """The scatter of the tasks' scores over its expectation, or 1 where one or two tasks decide the effect."""
+    """The scatter of the tasks' scores over its expectation, or 1 where one task decides the effect."""
+    model_variances: Vec
+    hidden_shares: Vec
+    """The shares of the model's variances that the scores cannot show: 1 / n if n equal tasks decide the effect."""
 
 
 class Regression:
@@ -138,19 +141,18 @@ class Regression:
         observed_variances = np.square(self.scores @ directions).sum(axis=0)
         hidden_variances = np.einsum("nrm,nrm->m", influences, self.x @ self.x.mT @ influences)
         expected_variances = model_variances - hidden_variances
-        scatter = np.where(
-            expected_variances > hidden_variances, observed_variances / np.maximum(expected_variances, screen.TINY), 1.0
-        )
+        hidden_shares = hidden_variances / model_variances
+        scatter = np.where(hidden_shares < 0.8, observed_variances / np.maximum(expected_variances, screen.TINY), 1.0)
         if self.design.is_classical:
             # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
             dof = self._count_dof(2 * between_shares)
             if self._strata:
                 dof = np.minimum(dof, compute_satterthwaite_dof(self._strata, self.basis @ directions))
-            return Errors(model_variances, dof, dof, scatter)
+            return Errors(model_variances, dof, dof, scatter, model_variances, hidden_shares)
         model_dof = self._count_dof(between_shares)
         concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
-        dof = combine_dof(concentrations, hidden_variances / model_variances, model_dof)
-        return Errors(observed_variances + hidden_variances, dof, model_dof, scatter)
+        dof = combine_dof(concentrations, hidden_shares, model_dof)
+        return Errors(observed_variances + hidden_variances, dof, model_dof, scatter, model_variances, hidden_shares)
 
     def _count_dof(self, between_shares: Vec) -> Vec:
         """Return Satterthwaite's degrees of freedom (m,) for the two strata between and within tasks."""

@@ -75,7 +75,8 @@ class Findings:
         if not self._is_omitted_slope.any():
             return regression
         errors = regression.measure(np.eye(fit.design.parameters)[self._is_omitted_slope])
-        if (errors.scatter * errors.dof < chdtri(errors.dof, SIGNIFICANCE / len(errors.dof))).all():
+        scatter = np.where(errors.hidden_shares < 0.5, errors.scatter, 1.0)  # Two tasks refute nothing.
+        if (scatter * errors.dof < chdtri(errors.dof, SIGNIFICANCE / len(errors.dof))).all():
             return regression
         return Regression(fit.tasks, self._fit_with_all_slopes.estimate, fit.design, self.included, fit.strata)
 

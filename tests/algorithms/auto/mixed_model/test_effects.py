@@ -286,3 +286,24 @@ def test_few_tasks_whose_scores_agree_by_chance_are_not_separated(loss):
         assert not tabulate(study).is_separated.any(), seed
     study.y[study.x[:, 1] > 0] = 0
     assert tabulate(study).is_separated.tolist() == [0, 0, 1]
+
+
+@pytest.mark.parametrize("loss", ["logistic", "poisson"])
+@pytest.mark.parametrize("tasks", [2, 5])
+def test_an_arm_of_few_tasks_is_separated_although_the_other_has_few_events(loss, tasks):
+    for seed in range(5):
+        rng = np.random.default_rng(seed)
+        study = draw_plain(rng, tasks, rows=400 // tasks, loss=loss)
+        study.x[:, 1] = np.arange(400) % 3 == 0
+        study.y[:] = (rng.random(400) < 0.05) * (1 - study.x[:, 1])
+        assert tabulate(study).is_separated.tolist() == [0, 0, 1], seed
+
+
+def test_tasks_whose_scores_agree_get_the_error_of_their_pooled_table():
+    study = draw_plain(np.random.default_rng(0), 3, rows=80, loss="logistic")
+    rows = np.arange(240) % 80
+    study.x[:] = np.column_stack((rows % 2, rows < 40))
+    study.y[:] = (rows % 40 < 10) != (rows < 40)
+    effects = tabulate(study)
+    assert not effects.is_separated.any()
+    assert effects.error[2] >= 0.95 * np.sqrt(2 / 30 + 2 / 90), "Woolf's standard error of a log odds ratio"
