@@ -15,6 +15,7 @@ from dmtl.planner.methods.summed_rows import SummedRows
 from dmtl.results.earlier.states import list_upgrades
 from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.stats.mixed.likelihoods import expand_loss
+from tests.support import commands
 from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -230,3 +231,26 @@ def test_blended_rows_do_not_pass_for_a_lack_of_noise_in_a_wide_model(columns, f
         table.assign(y=table.y / 2 + table.x1 + 2 * effects[levels]).to_csv(tmp_path / f"{site}.csv", index=False)
     summary = dmtl.simulate(data=f"{tmp_path},target=y,categories=onehot,min_count=3", features=features).summary()
     assert summary.test_rmse.mean() < summary.alone.mean()
+
+
+@pytest.mark.parametrize("is_added", [False, True])
+def test_a_later_run_does_not_start_from_the_model_of_a_tiny_or_an_added_site(is_added, tmp_path):
+    def find_start(target):
+        folder = tmp_path / str(target)
+        (sites := folder / "sites").mkdir(parents=True)
+        data, out, table = f"{sites},min_count=3", folder / "model", draw_site(60)
+        table.loc[0, "y"] = target
+        for site in range(1, 6):
+            draw_site(60, site).eval(f"y = y + {site} + {site} * x1").to_csv(sites / f"{site}.csv", index=False)
+        table[:1].to_csv((folder if is_added else sites) / "0.csv", index=False)
+        dmtl.fit(data, "y", folds=0, progress=False, out=out)
+        if is_added:
+            assert commands.dmtl("fit", f"{folder}/0.csv", "--from", str(out), "--out", f"{folder}/added").code == 0
+            out = folder / "added"
+        table.to_csv(sites / "0.csv", index=False)
+        config = dmtl.Config(data=f"{data},target=y", test=0.0, algorithm="diffusion", start_from=str(out))
+        return read_models(out)["0"].models[0], dmtl.plan(config).node(0).first
+
+    (model, start), (other_model, other_start) = find_start(0.0), find_start(5.0)
+    assert model != pytest.approx(other_model, abs=0.01)
+    assert start == pytest.approx(other_start)

@@ -113,6 +113,7 @@ def _fit_new_task(prior: Model, population: Population, peer_models: Mat, name: 
     own_posterior = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_dof + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
     model = prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own_posterior)
+    model = model._replace(sent_model=population.mean)  # Nothing has hidden this task's rare rows.
     return record_training_moments(record_count_limits(model, task), task)
 
 

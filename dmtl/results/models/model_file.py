@@ -59,6 +59,8 @@ def _find_model_to_send(plan: Plan, node: Node, state: NodeState) -> Vec | None:
     data = get_datasets(plan, final=True)
     if ends_on_true_rows(plan) and node.view.rank in data.summary_notes:
         return node.algorithm._get_iterate(state.model)
+    if not (data.sends_models or data.can_disclose(node.view.rank)):
+        return np.zeros(node.task.dim)
     if (blended := data.blend_unsent_rows(node.view.rank)) is None:
         return None
     task = get_tasks(plan).settings.build(blended)
