@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.core.arrays import Mat
+from dmtl.core.arrays import Mask, Mat
 
 
 class Coding(NamedTuple):
@@ -39,3 +39,9 @@ class Coding(NamedTuple):
             slopes[other_levels] -= slopes[first_level]
         matrix = np.vstack(((origin - self.means) / self.deviations, slopes[origin == 0]))
         return np.column_stack((matrix, np.arange(len(matrix)) == 0)) if has_intercept else matrix
+
+    def find_indicators(self) -> Mask:
+        """Return whether each effect is the first, or that of a column with the mean and variance of zeros and ones."""
+        means = np.array(self.means)
+        is_indicator = np.isclose(np.square(self.deviations), means * (1 - means), rtol=0.5, atol=0.0)
+        return np.append(True, np.delete(is_indicator, [level[0] for level in self.levels]))

@@ -35,9 +35,9 @@ SEPARATED_SIZE = 1.5
 
 That is about the step of an indicator.
 """
-MIN_SCATTERING_TASKS, ABSURD_SIZE = 8, 5.0
-"""The scores of fewer tasks agree by chance. An effect must then also exceed this size per unit or standard deviation,
-or have less information than a single event gives.
+MIN_SCATTERING_TASKS, ABSURD_SIZE, SCARCE_EVENTS = 8, 5.0, 2.0
+"""The scores of fewer tasks agree by chance. An effect must then also exceed this size per step of an indicator or per
+standard deviation, or have less information than this many events give.
 """
 
 
@@ -213,9 +213,11 @@ def _confirm_separation(is_suspect: Mask, design: Design, sizes: Vec, steps: Vec
     Where outcomes are separated, the gradients of all tasks point the same way, so these scores hardly scatter. A
     single exception raises the scatter to about its expectation.
     """
+    assert design.coding is not None
+    is_indicator = np.tile(design.coding.find_indicators(), design.scores)
     has_many_tasks = errors.hidden_shares * MIN_SCATTERING_TASKS < 1
-    is_absurd = sizes * np.maximum(steps / 2, 1.0) > ABSURD_SIZE
-    lacks_events = errors.model_variances * np.maximum(steps, 1.0) ** 2 > 1
+    is_absurd = sizes * np.where(is_indicator, 1.0, steps / 2) > ABSURD_SIZE
+    lacks_events = errors.model_variances * np.where(is_indicator, 1.0, steps) ** 2 > 1 / SCARCE_EVENTS
     is_separated: Mask = is_suspect & (has_many_tasks | is_absurd | lacks_events)
     if design.has_intercept:  # That of a rare outcome is large anyway.
         by_class = is_separated.reshape(design.scores, -1)

@@ -5,12 +5,14 @@ from __future__ import annotations
 from itertools import combinations
 
 import numpy as np
+import pandas as pd
 import pytest
 from scipy.stats import t
 
 from benchmarks.effects import simulated_sites as sites
 from benchmarks.effects.certified import add_liars
 from benchmarks.effects.simulated_sites import Study, draw_plain, find_half_widths, fit_study, list_effects
+from dmtl import fit as fit_table
 from dmtl.core._inference import Certification, EffectRow, Flag
 from dmtl.stats.mixed import certificate, classical
 from dmtl.stats.mixed.effect_table import tabulate_effects
@@ -307,3 +309,23 @@ def test_tasks_whose_scores_agree_get_the_error_of_their_pooled_table():
     effects = tabulate(study)
     assert not effects.is_separated.any()
     assert effects.error[2] >= 0.95 * np.sqrt(2 / 30 + 2 / 90), "Woolf's standard error of a log odds ratio"
+
+
+def test_a_column_in_small_units_is_not_separated():
+    for seed in range(20):
+        rng = np.random.default_rng(seed)
+        study = draw_plain(rng, 2, rows=200, loss="logistic")
+        study.x[:, 1] = np.arange(400) % 2
+        study.y[:] = sites.draw_outcomes(rng, study.x[:, 0], "logistic")
+        study.x[:, 0] = 0.9 + 0.08 * study.x[:, 0]
+        assert not tabulate(study).is_separated.any(), seed
+
+
+def test_an_arm_that_lacks_one_of_three_classes_has_no_interval():
+    rng = np.random.default_rng(0)
+    age, x, y = rng.normal(60, 10, 480), 1 * (rng.random(480) < 0.3), rng.choice([*"abc"], 480, p=[0.6, 0.3, 0.1])
+    y[(x > 0) & (y == "c")] = "a"
+    table = pd.DataFrame({"site": np.arange(480) // 120, "age": age, "x": x, "y": y})
+    errors = fit_table(table, "y", task="site", folds=0, progress=False).effects.se
+    assert np.isnan(errors["x (c)"])
+    assert np.isfinite(errors["x (b)"])
