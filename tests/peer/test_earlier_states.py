@@ -29,7 +29,7 @@ def test_a_stored_loop_goes_on_and_says_so_until_it_has_saved_again(release, tmp
     if any(Path("loop").glob("*/*.pt")):
         pytest.importorskip("torch")
     results, count = spawn_and_count(lambda: own_loop(3))
-    assert ([first for first, _ in results], count) == ([2, 2], 1)
+    assert ([first for first, _ in results], count) == ([2, 2], release != dmtl.__version__)
     results, count = spawn_and_count(lambda: own_loop(4))
     assert ([first for first, _ in results], count) == ([3, 3], 0)
     np.testing.assert_allclose([model for _, model in results], json.loads(Path("known.json").read_text())["loop"])

@@ -139,7 +139,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.15.0")["runs"]) == set(known("0.14.0")["runs"]) == {*known("0.13.0")["runs"], *STREAM_RUNS}
     assert set(known("0.16.0")["runs"]) == {*known("0.15.0")["runs"], *CLIPPED_RUNS}
     assert set(known("0.17.0")["runs"]) == {*known("0.16.0")["runs"], *TOLERANT_RUNS}
-    assert all(set(known(f"0.{minor}.0")["runs"]) == set(known("0.17.0")["runs"]) for minor in (18, 19, 20, 21, 22))
+    assert all(set(known(f"0.{minor}.0")["runs"]) == set(known("0.17.0")["runs"]) for minor in range(18, 24))
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
@@ -158,7 +158,7 @@ def test_a_stored_run_goes_on_from_its_state_and_says_so_once(enter, release, na
     before = contents(name)
     stored = tomllib.loads(Path(name, "config.toml").read_text())
     said = ran("run", "--resume", name)
-    assert said.count(EARLIER) == 1
+    assert said.count(EARLIER) == (release != package.__version__)
     assert "only a starting point" not in said
     has_records = stored["algorithm"]["name"] == "mixed-model" or stored["algorithm"].get("sealed", False)
     assert ("goes on from round 0" in said) == (has_records and detect_format(stored) < FORMAT)
@@ -203,7 +203,8 @@ def test_a_method_that_starts_anew_does_so_at_the_stored_models(enter):
 def test_a_run_resumes_twice_to_the_same_models_and_says_so_the_first_time(enter, release):
     enter(release, "own-file")
     at_once = resume_copy("own-file", "40")
-    assert EARLIER in ran("run", "-q", "--resume", "own-file", "--rounds", "30", "--no-timeline")
+    said = ran("run", "-q", "--resume", "own-file", "--rounds", "30", "--no-timeline")
+    assert (EARLIER in said) == (release != package.__version__)
     assert EARLIER not in ran("run", "--resume", "own-file", "--rounds", "40")
     assert models(Path("own-file")) == at_once
 
@@ -297,8 +298,11 @@ def test_a_study_is_reported_and_stays_as_it_is(enter, release):
     stored_runs = Path("study/runs.jsonl").read_bytes()
     done = dmtl("report", "study", "--format", "csv")
     assert (done.code, len(done.stdout.splitlines())) == (0, 3)
-    assert dmtl(*STUDY.split(), "--seeds", "3").code
-    assert Path("study/runs.jsonl").read_bytes() == stored_runs
+    is_earlier = release != package.__version__  # Only the release that began a study extends it.
+    assert bool(dmtl(*STUDY.split(), "--seeds", "3").code) == is_earlier
+    runs = Path("study/runs.jsonl").read_bytes()
+    assert runs.startswith(stored_runs)
+    assert (runs == stored_runs) == is_earlier
 
 
 @pytest.mark.parametrize("release", LATER)
