@@ -155,7 +155,7 @@ def extract():
         packages = [".".join(module.split(".")[:depth]) for depth in (2, 3) if depth <= module.count(".")]
         names |= {f"{package}.{name}" for package in packages if "._" not in package}
     api = {*list_api()}
-    for path in api - {"dmtl.Config"}:
+    for path in api - {"dmtl.Config", "dmtl.Needs"}:  # The keywords of an enumeration depend on Python's version.
         with suppress(Exception):
             if path.count(".") == 1 or inspect.isfunction(resolve(path)):
                 optional = [p for p in inspect.signature(resolve(path)).parameters.values() if p.default is not p.empty]
