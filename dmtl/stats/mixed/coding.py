@@ -42,6 +42,5 @@ class Coding(NamedTuple):
 
     def find_indicators(self) -> Mask:
         """Return whether each effect is the first, or that of a column with the mean and variance of zeros and ones."""
-        means = np.array(self.means)
-        is_indicator = np.isclose(np.square(self.deviations), means * (1 - means), rtol=0.5, atol=0.0)
+        is_indicator = np.isclose(np.square(self.deviations), [m * (1 - m) for m in self.means], rtol=0.5, atol=0.0)
         return np.append(True, np.delete(is_indicator, [level[0] for level in self.levels]))

@@ -36,9 +36,7 @@ SEPARATED_SIZE = 1.5
 That is about the step of an indicator.
 """
 MIN_SCATTERING_TASKS, ABSURD_SIZE, SCARCE_EVENTS = 8, 5.0, 2.0
-"""The scores of fewer tasks agree by chance. An effect must then also exceed this size per step of an indicator or per
-standard deviation, or have less information than this many events give.
-"""
+"""The scores of fewer tasks agree by chance, so an effect must also exceed this size, or rest on fewer events."""
 
 
 def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
@@ -211,7 +209,7 @@ def _confirm_separation(is_suspect: Mask, design: Design, sizes: Vec, steps: Vec
     """Return a mask (m,) of the suspect effects without a finite estimate, such as that of a group without any event.
 
     Where outcomes are separated, the gradients of all tasks point the same way, so these scores hardly scatter. A
-    single exception raises the scatter to about its expectation.
+    single exception raises the scatter to about its expectation. Sizes count per indicator or standard deviation.
     """
     assert design.coding is not None
     is_indicator = np.tile(design.coding.find_indicators(), design.scores)
