@@ -3,7 +3,6 @@
 import dataclasses
 import json
 import pickle
-import sys
 import tomllib
 from pathlib import Path
 
@@ -227,7 +226,6 @@ def test_each_component_that_a_release_has_pickled_gets_its_own_values():
                 assert getattr(component, field.name) == (field.name if field.name in names else field.default), key
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11, 4), reason="dataclasses replaces __setstate__")
 def test_a_pickled_component_names_its_settings_and_one_with_too_many_values_is_refused(monkeypatch):
     method = find_component("algorithm", "median-pull")(related=True)
     assert b"related" in pickle.dumps(method)
