@@ -76,7 +76,7 @@ from dmtl.mpi.shutdown import terminate_job
 
 MPI.COMM_WORLD.Barrier()
 if MPI.COMM_WORLD.rank == 1:
-    fcntl.fcntl(2, fcntl.F_SETPIPE_SZ, 2**20)
+    fcntl.fcntl(2, getattr(fcntl, "F_SETPIPE_SZ", 1031), 2**20)  # Some builds lack Linux's name for it.
     launcher = os.getppid()
     subprocess.Popen(["sh", "-c", f"sleep 0.5; kill -CONT {launcher}"], start_new_session=True)
     os.kill(launcher, signal.SIGSTOP)
