@@ -88,6 +88,15 @@ class Pool:
         return replace(self, **{name: column[rows] for name, column in columns.items() if column is not None})
 
     @property
+    def has_groups(self) -> bool:
+        """Whether a column of the user's table says which rows belong together, such as the visits of one patient."""
+        return bool(self.schema and self.schema.group)
+
+    def get_stated_groups(self, rows: NDArray[np.int64]) -> NDArray[np.int64] | None:
+        """Return the group of each of these rows, or None if the user has stated no groups."""
+        return self.group[rows] if self.has_groups else None
+
+    @property
     def is_nested(self) -> bool:
         """Whether the formula gives the rows of each group a shared random intercept."""
         return bool(self.schema and self.schema.formula and self.schema.formula.level)
@@ -180,6 +189,13 @@ class Dataset:
     """The group (m,) of each training row, which is held out whole or not at all. None makes each row a group."""
     deviations: Vec | None = None
     """The numbers (p,) by which standardising has divided the features of a classification task, or None."""
+    has_groups: bool = False
+    """Whether the user has stated the ``split_groups``; see ``Pool.has_groups``."""
+
+    @property
+    def stated_groups(self) -> NDArray[np.int64] | None:
+        """The group (m,) of each training row, such as its patient, or None if the user has stated no groups."""
+        return self.split_groups if self.has_groups else None
 
 
 class Data(Component, ABC):
