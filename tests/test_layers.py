@@ -17,7 +17,7 @@ import pytest
 PACKAGE = Path(__file__).parent.parent / "dmtl"
 FOLDERS = (
     *("core", "inputs", "stats", "network", "data", "tasks", "screens", "attacks", "algorithms"),
-    *("formats", "settings", "planner", "results", "runtime", "mpi", "api", "study", "peer", "cli"),
+    *("formats", "settings", "planner", "results", "runtime", "mpi", "api", "peer", "study", "cli"),
 )
 """a folder imports from itself and from those before it"""
 PLANNER_PARTS = (
