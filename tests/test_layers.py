@@ -16,7 +16,7 @@ import pytest
 
 PACKAGE = Path(__file__).parent.parent / "dmtl"
 FOLDERS = (
-    *("core", "inputs", "stats", "network", "data", "tasks", "screens", "attacks", "algorithms"),
+    *("core", "inputs", "disclosure", "stats", "network", "data", "tasks", "screens", "attacks", "algorithms"),
     *("formats", "settings", "planner", "results", "runtime", "mpi", "api", "peer", "study", "cli"),
 )
 """a folder imports from itself and from those before it"""
@@ -262,7 +262,7 @@ def test_no_module_uses_the_private_attributes_of_another():
 def test_what_computes_touches_no_file_clock_or_network():
     reads_files = {"network.generators.files", "network.time_varying.file"}
     for name, path in modules().items():
-        if name.split(".")[0] in {"core", "network", "tasks", *APART} - {"data"}:
+        if name.split(".")[0] in {"core", "disclosure", "network", "tasks", *APART} - {"data"}:
             allowed = {"os", "pathlib"} if name in reads_files else {"torch"} if name == "tasks._torch_model" else set()
             assert not {module.split(".")[0] for module in imports(path)} & (IMPURE - allowed), name
 

@@ -9,7 +9,7 @@ from scipy.special import bdtr, expit
 import dmtl
 from dmtl.algorithms.auto.mixed_model.records import encode_summaries
 from dmtl.algorithms.auto.mixed_model.session import Session
-from dmtl.planner.methods.summed_rows import SummedRows
+from dmtl.disclosure.private_rows import SummedRows
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 

@@ -7,11 +7,11 @@ import pytest
 import dmtl
 from dmtl.algorithms.common.slopes import compute_null_gradient
 from dmtl.core.node import Node
-from dmtl.data._exposure import blend_exposed_rows
+from dmtl.disclosure.blending import blend_exposed_rows
+from dmtl.disclosure.private_rows import SummedRows
 from dmtl.planner.building.rank_tasks import RankTasks
 from dmtl.planner.common.saved_models import read_models
 from dmtl.planner.methods.alone import score_baseline
-from dmtl.planner.methods.summed_rows import SummedRows
 from dmtl.results.earlier.states import list_upgrades
 from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.stats.mixed.likelihoods import expand_loss

@@ -9,7 +9,7 @@ from scipy import sparse
 
 import dmtl
 from dmtl.api._fitting.held_out import FoldRows
-from dmtl.data._exposure import find_marked_rows, find_rare_columns
+from dmtl.disclosure.exposure import find_marked_rows, find_rare_columns
 from dmtl.planner.checked_run import get_datasets
 from dmtl.planner.methods.folds import assign_folds
 

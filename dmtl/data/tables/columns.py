@@ -15,10 +15,10 @@ import numpy as np
 from dmtl.core.arrays import group_by
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Vec
-from dmtl.data._disclosure import TableError
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._vectors import measure_lists
 from dmtl.data.tables.table import ReadOptions, Rules, Table, Text
+from dmtl.disclosure.gate import TableError
 from dmtl.inputs.advice import advise
 from dmtl.inputs.cells import GAPS, MARKED, NUMBERS, Kind, classify_cell, is_date, is_quantity, to_float_text
 from dmtl.inputs.text import fold_name, quote_cell

@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 from dmtl.core.arrays import group_by
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data._disclosure import TableError
 from dmtl.data.sparse import get_stored_entries, is_sparse, replace_entries, to_csr
 from dmtl.data.tables._formula.expressions import Column
 from dmtl.data.tables._formula.terms import Cells
@@ -29,6 +28,7 @@ from dmtl.data.tables.columns import (
 )
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import ReadOptions, Table, Text
+from dmtl.disclosure.gate import TableError
 from dmtl.inputs.advice import advise
 from dmtl.inputs.cells import NUMBERS, classify_cell
 from dmtl.inputs.files import FEATURES

@@ -20,7 +20,6 @@ import msgspec
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
 from dmtl.data.tables._advice import explain_missing_task_column
@@ -33,6 +32,7 @@ from dmtl.data.tables.pooling import build_pool
 from dmtl.data.tables.streams import strip_suffixes
 from dmtl.data.tables.table import NONE, ReadOptions, Table
 from dmtl.data.tables.targets import Asked
+from dmtl.disclosure.gate import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import escape_controls, make_name_key
 

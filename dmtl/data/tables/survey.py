@@ -26,7 +26,6 @@ from typing import NamedTuple
 import msgspec
 
 from dmtl.core.arrays import group_by
-from dmtl.data._disclosure import SharedError
 from dmtl.data.sparse import is_sparse
 from dmtl.data.tables._categories import (
     agree_on_categories,
@@ -44,6 +43,7 @@ from dmtl.data.tables.columns import Seen, count_cells, normalise_category
 from dmtl.data.tables.features import find_feature_array
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import NONE, ReadOptions, Table, Text
+from dmtl.disclosure.gate import SharedError
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import escape_controls, quote_cell, quote_names
 

@@ -14,12 +14,12 @@ import numpy as np
 
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.types import Mask, Vec
-from dmtl.data._disclosure import SharedError, TableError
 from dmtl.data.tables._categories import check_spellings, has_quantities, is_likely_text
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import Seen, as_names, as_numbers, normalise_category
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import ReadOptions, Table, Text
+from dmtl.disclosure.gate import SharedError, TableError
 from dmtl.inputs.advice import advise
 from dmtl.inputs.cells import classify_cell, to_float_text
 from dmtl.inputs.text import escape_controls, quote_cell

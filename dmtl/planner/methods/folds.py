@@ -11,10 +11,10 @@ import zlib
 import numpy as np
 
 from dmtl.core.random import Purpose, make_rng
-from dmtl.data._disclosure import Gate
 from dmtl.data.split import TEST, draw_stratified_order, hold_out_groups
+from dmtl.disclosure.gate import Gate
+from dmtl.disclosure.private_rows import Labels
 from dmtl.planner.checked_run import Plan, get_datasets
-from dmtl.planner.methods.summed_rows import Labels
 
 _NEVER_HELD_OUT = -1
 CALIBRATION = -2

@@ -39,15 +39,16 @@ from dmtl.core._summary import Conduct, Forgery, Summary
 from dmtl.core.arrays import Vec
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
-from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.sparse import get_stored_entries
+from dmtl.disclosure.gate import ROWS_PER_PARAMETER
+from dmtl.disclosure.private_rows import SummedRows
 from dmtl.inputs.advice import advise
 from dmtl.planner.checked_run import Plan, apply_decisions, gather_facts, get_datasets, get_decision_log, get_tasks
 from dmtl.planner.common.stored_inference import describe_coding
 from dmtl.planner.defence.false_models import compute_false_shifts
 from dmtl.planner.draft import Draft
 from dmtl.planner.methods.row_subsets import fit_pooled_models, make_subsets
-from dmtl.planner.methods.summed_rows import SummedRows, choose_summed_rows
+from dmtl.planner.methods.summed_rows import choose_summed_rows
 from dmtl.planner.refinements.rounds import decide_relay_rounds
 from dmtl.planner.screening.powerless import can_seal_lie
 from dmtl.planner.stages.data import GivenTasks

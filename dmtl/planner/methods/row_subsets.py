@@ -10,7 +10,7 @@ A fold keeps the agreed scale of the columns and the imputed values. Everything 
 the screen, sees only the fold's training rows.
 
 A summary holds the sufficient statistics of some rows. A site with a minimum count keeps its private rows out of all
-its summaries; see ``methods.summed_rows``.
+its summaries; see ``disclosure.private_rows``.
 """
 
 from __future__ import annotations
@@ -30,9 +30,11 @@ from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mask, Vec
 from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.sparse import is_sparse
+from dmtl.disclosure.count_ranges import find_count_ranges
+from dmtl.disclosure.private_rows import Labels, SummedRows
 from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
 from dmtl.planner.methods.folds import assign_folds
-from dmtl.planner.methods.summed_rows import Labels, SummedRows, align_to_rows, choose_fold_rows, list_training_rows
+from dmtl.planner.methods.summed_rows import align_to_rows, choose_fold_rows, list_training_rows
 from dmtl.stats.mixed.own_task import OwnTask, make_own_tasks, make_tasks_from_sums
 from dmtl.stats.mixed.pooled import fit_pooled
 from dmtl.stats.mixed.summary import Design, summarise_least_squares
@@ -64,11 +66,11 @@ def make_subsets(
 
 def _hide_targets(plan: Plan, rank: int, is_shared: Mask, design: Design) -> OwnTask:
     """Return a task of some rows that knows only whether none, too few or enough of them have each class."""
-    data, limit = _take_rows(plan.dataset(rank), is_shared, ~is_shared), plan.pool.min_count
-    sizes = np.bincount((data.y if data.classes else data.y > 0).astype(np.int64))
-    ranges = {label: (1, limit - 1) if n < limit else (limit, len(data.y)) for label, n in enumerate(sizes) if n}
-    task: Any = plan.task.build(replace(data, y=np.full_like(data.y, sizes.argmax() if data.classes else 0)))
-    return replace(make_own_tasks([task], design)[0], count_ranges=ranges)
+    data = _take_rows(plan.dataset(rank), is_shared, ~is_shared)
+    labels = (data.y if data.classes else data.y > 0).astype(np.int64)
+    placeholder = np.bincount(labels).argmax() if data.classes else 0
+    task: Any = plan.task.build(replace(data, y=np.full_like(data.y, placeholder)))
+    return replace(make_own_tasks([task], design)[0], count_ranges=find_count_ranges(labels, plan.pool.min_count))
 
 
 def _make_tasks(plan: Plan, rows: Mapping[int, Mask], design: Design) -> dict[int, OwnTask]:

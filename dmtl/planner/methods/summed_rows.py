@@ -1,150 +1,20 @@
-"""Choose the rows that a site's summaries cover, so that no sum and no difference of sums singles out a few of them.
-
-Theory of operation
--------------------
-A site divides its training rows into disjoint cells, and each sum that it sends covers whole cells. No column is rare
-in any cell, as ``data._exposure`` defines it, and so none is rare in a sum or a difference. The cells are the complete
-and the incomplete rows of each fold, and the *private* rows. These are in no summary, but the site's own model learns
-from them. The means and variances cover them, so further rows join them until no column with a sent mean is rare there.
-
-Rows become private for their features alone, which leaves a regression unbiased. To leave out a site's only two deaths
-would report a site without deaths, so a site with a rare target or class hides all its targets; see ``rare_outcomes``.
-"""
+"""Apply ``disclosure.private_rows`` to the rows and folds of the ranks of a plan."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import Mask, Mat
+from dmtl.core.arrays import Mask
 from dmtl.core.random import Purpose, make_rng
-from dmtl.data._disclosure import Gate
-from dmtl.data._exposure import Groups, find_marked_rows, find_rare_cells, find_rare_columns, mark_deviations
 from dmtl.data.sparse import to_dense
 from dmtl.data.split import is_training
+from dmtl.disclosure.gate import Gate
+from dmtl.disclosure.private_rows import Labels, SummedRows
 from dmtl.planner.checked_run import Plan, get_datasets
-
-Labels = NDArray[np.int64]
-
-_MAX_SWEEPS = 8
-"""The number of times that each fold may pass rows on, before other folds are tried."""
-
-
-@dataclass(frozen=True)
-class SummedRows:
-    """The m training rows of a site as its summaries see them, and the cells to which they belong."""
-
-    features: Mat
-    """The features, with any weights and exposures, and for each categorical column the sum of its features."""
-    targets: Mat
-    """The target, or an indicator of each class."""
-    groups: Groups
-    min_count: int
-    is_shared: Mask
-    """The rows that the summary of all rows covers."""
-    is_incomplete: Mask | None
-    """The rows that the summary of the complete rows lacks, or None if the site sends no such summary."""
-    has_rare_target: bool = False
-
-    def find_exposed(self, rows: Mask, with_targets: bool = True, is_whole_sum: bool = True) -> Mask:
-        """Return those of some ``rows`` (m,) that their sums would single out, by a column or a combination of them.
-
-        Combinations count only if these rows are a whole sum that others can compute.
-        """
-        columns = np.hstack((self.features[rows], self.targets[rows])) if with_targets else self.features[rows]
-        is_exposed = np.zeros_like(rows)
-        is_exposed[rows] = find_rare_cells(columns, self._get_groups(rows), self.min_count).any(axis=1)
-        if is_whole_sum and rows.any() and not is_exposed.any():
-            is_exposed[rows] = find_marked_rows(columns, self.min_count)
-        if self.groups is not None and not is_exposed.any():
-            # The passes of a nested fit show the sums over the groups of each size, and so over those of one row.
-            labels, sizes = np.unique(self.groups[rows], return_counts=True)
-            is_single = rows & np.isin(self.groups, labels[sizes == 1])
-            if 0 < is_single.sum() < rows.sum():
-                return self.find_exposed(is_single, is_whole_sum=is_whole_sum)
-        return is_exposed
-
-    def find_exposed_by_fold(self, is_in_fold: Mask) -> Mask:
-        """Return the rows that a fold would single out, alone or together with the summary of the complete rows."""
-        rows = is_in_fold & self.is_shared
-        is_exposed = self.find_exposed(rows)
-        if self.is_incomplete is not None and (is_incomplete := self.is_incomplete & self.is_shared).any():
-            for cell in (rows & is_incomplete, rows & ~is_incomplete):
-                is_exposed |= self.find_exposed(cell, is_whole_sum=False)
-            if not is_exposed.any():
-                return self.find_exposed(rows ^ is_incomplete)
-        return is_exposed
-
-    def repair_folds(self, folds: Labels, units: Labels, min_size: int, rng: np.random.Generator) -> Labels | None:
-        """Return the ``folds`` of some units of rows, changed so that none singles out a row, or None if that fails.
-
-        ``units`` (m,) has the unit of each row. A fold passes the rows that it would single out to the next, until they
-        meet enough of their kind. Other rows keep each fold at ``min_size`` units, so there must be that many.
-        """
-        folds = folds.copy()
-        fold_count = int(folds.max()) + 1
-        is_counted = np.isin(np.arange(len(folds)), units[self.is_shared])
-        sound_count = 0
-        for step in range(_MAX_SWEEPS * fold_count):
-            fold = step % fold_count
-            exposed_units = np.unique(units[self.find_exposed_by_fold(folds[units] == fold)])
-            sound_count = 0 if len(exposed_units) else sound_count + 1
-            if sound_count == fold_count:
-                return folds
-            folds[exposed_units] = (folds[exposed_units] + 1) % fold_count
-            is_movable = is_counted.copy()
-            is_movable[exposed_units] = False
-            while (sizes := np.bincount(folds[is_counted], minlength=fold_count)).min() < min_size:
-                if not len(donors := np.flatnonzero(is_movable & (folds == sizes.argmax()))):
-                    return None
-                folds[rng.choice(donors)] = sizes.argmin()
-                sound_count = 0
-        return None
-
-    def leave_out_exposed(self, measured: Mat, measured_target: Mat, min_size: int, order: Labels) -> SummedRows | None:
-        """Return these rows without those that a summary would single out, or None if the rest allow no summary.
-
-        ``measured`` and ``measured_target`` are the columns whose means are sent. ``order`` (m,) breaks ties.
-        """
-        is_shared = self.is_shared.copy()
-        all_measured = np.hstack((measured, measured_target))
-        is_incomplete = np.zeros_like(is_shared) if self.is_incomplete is None else self.is_incomplete
-
-        def exposes_private_rows() -> bool:
-            return bool(find_rare_columns(all_measured[~is_shared], self._get_groups(~is_shared), self.min_count).any())
-
-        while (is_shared & ~is_incomplete).sum() >= min_size:
-            cells = [cell for cell in (is_shared & ~is_incomplete, is_shared & is_incomplete) if cell.any()]
-            # Dropping incomplete rows only if they had one or two events would select them on their outcome.
-            events = mark_deviations(self.targets[cells[0]], self.targets[cells[0]]).sum(axis=0).min()
-            has_few_events = len(cells) > 1 and events * min(cells[1].sum() / cells[0].sum(), 1) < 3 * self.min_count
-            if has_few_events or min(cell.sum() for cell in cells) < min_size:
-                is_shared &= ~is_incomplete
-            elif (is_exposed := np.any([self.find_exposed(cell, with_targets=False) for cell in cells], axis=0)).any():
-                is_shared &= ~is_exposed
-            elif exposes_private_rows():
-                while is_shared.any() and exposes_private_rows():
-                    # The next private row differs from the others where too few do, and nowhere else.
-                    deviations = mark_deviations(measured, measured[~is_shared])
-                    counts = deviations[~is_shared].sum(axis=0)
-                    gains = deviations[:, (counts > 0) & (counts < self.min_count)].sum(axis=1)
-                    costs = (self.min_count - 1) * deviations[:, counts == 0].sum(axis=1) - gains
-                    is_shared[np.lexsort((order, costs, gains == 0, ~is_shared))[0]] = False
-            elif find_rare_columns(self.targets[cells[0]], self._get_groups(cells[0]), self.min_count).any():
-                return replace(self, is_shared=is_shared, has_rare_target=True)
-            elif self.find_exposed(cells[0]).any():
-                return None
-            elif self.find_exposed(is_shared & is_incomplete).any():
-                is_shared &= ~is_incomplete
-            else:
-                return replace(self, is_shared=is_shared)
-        return None
-
-    def _get_groups(self, rows: Mask) -> Groups:
-        return None if self.groups is None else self.groups[rows]
 
 
 def choose_summed_rows(plan: Plan, rank: int, feature_count: int, needs_complete_rows: bool) -> SummedRows | None:

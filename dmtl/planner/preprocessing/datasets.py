@@ -3,7 +3,7 @@
 The pool holds all rows that this process has read, and the dictionary is the feature map of ``--features auto``.
 
 Quantities that all ranks share, such as the scale of the features, come from a few statistics that each rank sends.
-These all pass through ``Datasets.allgather``, and so through the disclosure rules of ``data._disclosure``. In a job of
+These all pass through ``Datasets.allgather``, and so through the disclosure rules of ``disclosure.gate``. In a job of
 several processes the methods ``agree_on_...`` and ``_gather_...`` are therefore collective on their first call.
 """
 

@@ -12,12 +12,13 @@ from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
-from dmtl.data._exposure import blend_exposed_rows, find_rare_columns
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics
 from dmtl.data.sparse import is_sparse
 from dmtl.data.split import is_training
+from dmtl.disclosure.blending import blend_exposed_rows
+from dmtl.disclosure.exposure import find_rare_columns
+from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import get_column_name

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
-from hashlib import sha256
 from typing import cast
 
 import numpy as np
@@ -20,6 +19,8 @@ from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.task._extensions import Solved
+from dmtl.disclosure.count_ranges import CountRanges
+from dmtl.disclosure.secret_weights import blur_weights
 from dmtl.stats.mixed.alone import LEVEL_PRIOR_VARIANCE, Alone, fit_ridges
 from dmtl.stats.mixed.alone_by_laplace import average_own_models
 from dmtl.stats.mixed.common_slopes import NO_COMMON_SLOPES
@@ -30,15 +31,13 @@ from dmtl.stats.mixed.likelihoods import expand_loss, make_class_contrasts
 from dmtl.stats.mixed.own_model import OwnModel, moderate_confidence
 from dmtl.stats.mixed.posterior import find_posteriors
 from dmtl.stats.mixed.propagation import propagate_expectations
-from dmtl.stats.mixed.rare_outcomes import CountRanges, rescale_slope_information, summarise_ranges
+from dmtl.stats.mixed.rare_outcomes import rescale_slope_information, summarise_ranges
 from dmtl.stats.mixed.scaled_classifier import mix_in_scaled_classifier
 from dmtl.stats.mixed.span import RowSpan
 from dmtl.stats.mixed.summary import Design, PseudoRows, factorise_all, summarise_least_squares
 
 MIN_ARRIVED_SHARE = 0.8
 """If a smaller share of the summaries arrives, a fifth of all tasks exceeds the quarter that the screen tolerates."""
-_WEIGHT_BLUR = 0.05
-"""The largest relative change of a row's weight. It moves an effect by about 3 % of its standard error."""
 
 
 @dataclass(eq=False)
@@ -97,7 +96,7 @@ class OwnTask:
         rows = self.rows
         assert isinstance(rows, Observations), "least squares has a single pass"
         if self.design.hides_rows:
-            rows = _blur_weights(rows, model)
+            rows = blur_weights(rows, model)
         if self.design.has_rare_outcomes and (rows.y == (0 if rows.family == "poisson" else rows.y[0])).all():
             sums = np.array([rows.dispersion, 0.0, 0.0])[: self.design.dispersion_numbers]
             return Summary(*summarise_ranges(rows, self.count_ranges, mean, covariance), 0.0, len(rows.y), sums)
@@ -118,16 +117,6 @@ class OwnTask:
             model = mean + conditional_covariance @ (quadratic.linear - quadratic.curvature @ mean)
         sums = compute_dispersion_sums(rows, model, conditional_covariance, prior.dispersion if prior else 0.0)
         return summary._replace(dispersion_sums=sums)
-
-
-def _blur_weights(rows: Observations, model: Vec) -> Observations:
-    """Return the rows with secret random changes of their weights, which differ for each ``model``.
-
-    Exact sums at many models are more equations than a small task has cells, and Newton's method solves them.
-    """
-    secret = np.concatenate((rows.x.ravel(), rows.y, model)).round(6) + 0.0  # Adding 0 makes -0 and 0 the same.
-    rng = np.random.default_rng(int.from_bytes(sha256(secret.tobytes()).digest()))
-    return rows._replace(weights=rows.weights * rng.uniform(1 - _WEIGHT_BLUR, 1 + _WEIGHT_BLUR, len(rows.y)))
 
 
 def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: bool = True) -> list[OwnTask]:

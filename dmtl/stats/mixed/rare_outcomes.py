@@ -11,11 +11,10 @@ import numpy as np
 
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
+from dmtl.disclosure.count_ranges import CountRanges
 from dmtl.stats.mixed.likelihoods import MIN_CURVATURE, Quadratic, make_class_contrasts
 from dmtl.stats.mixed.propagation import MAX_ROW_GAIN
 
-CountRanges = dict[int, tuple[int, int]]
-"""The least and the largest number of rows of each class that occurs. Counts above 0 are the class 1."""
 _NODES = np.linspace(-35, 35, 1401)[:, None]
 """The points of the quadrature, in standard deviations of the prior. A site can lie far out in its tail."""
 

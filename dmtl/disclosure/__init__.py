@@ -1,0 +1,12 @@
+"""Disclosure control: what may leave a site that keeps its rows to itself.
+
+All rules rest on one threshold, the minimum count, and work on the arrays of one site. The readers of tables and the
+planner apply them.
+
+* ``gate`` withholds the texts, statistics and errors that describe too few rows.
+* ``exposure`` finds the rows that a sum would single out.
+* ``blending`` averages such rows, for methods that send models.
+* ``private_rows`` keeps such rows out of the summaries of the mixed model.
+* ``count_ranges`` replaces the number of a rare outcome in a summary by a range.
+* ``secret_weights`` blurs the weights of rows, where many exact sums would determine them.
+"""
