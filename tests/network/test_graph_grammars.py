@@ -18,7 +18,7 @@ MEANINGS = [
     ("g.net", PAJEK + "*Edgeslist\n1 2 3\n", "a-b 3-a"),
     ("g.net", PAJEK + '*Arcs :1 "road"\n2 1\n*Edges :2 "rail"\n2 3\n', "b-a b-3 3-b"),
     ("g.net", PAJEK + "*Matrix\n0 1 0\n0 0 1\n1 0 0\n", "a-b b-3 3-a"),
-    ("g.mtx", MARKET + "3 3 5\n1 2 0.5\n1 2 0.5\n2 3 1\n3 1 1\n1 3 0\n", "1-2 2-3 3-1"),
+    ("g.mtx", MARKET + "3 3 5\n1 2 1\n1 2 0.5\n2 3 1\n3 1 1\n1 3 0\n", "1-2 2-3 3-1"),
     ("g.adj", "a: b c\nb: a\nc:\n", "a-b a-c"),
     ("g.adj", "a:b,c\nb:c\n", "a-b a-c b-c"),
     ("g.adj", "node neighbours\na b c # the hub\n", "a-b a-c"),

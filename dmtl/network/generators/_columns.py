@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -21,7 +21,8 @@ _INDEX_COLUMN = re.compile(r"|unnamed0|index|idx|no|nr|row|edge|link|key")
 _NON_WEIGHT_COLUMN = re.compile(
     r"|key|index|type|label|name|year|date|day|time(stamp)?|colou?r|group|class|kind|edge|link"
 )
-_WEIGHT_COLUMN = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt|[vx]?\d*|unnamed\d+")
+_WEIGHT_WORD = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt")
+_WEIGHT_COLUMN = re.compile(rf"{_WEIGHT_WORD.pattern}|[vx]?\d*|unnamed\d+")
 """The names of a third column that holds weights, including the defaults that programs give to unnamed columns."""
 
 
@@ -37,6 +38,21 @@ class Table(NamedTuple):
 def simplify_heading(name: str) -> str:
     """Return the name of a column in lower case, without punctuation and without an ``id`` at its end."""
     return re.sub(r"[\W_]", "", name.lower()).removesuffix("id")
+
+
+def is_weight_name(name: str) -> bool:
+    """Return whether a column or an attribute of this name holds the weights of links."""
+    word = simplify_heading(name[:100])
+    return word in _WEIGHTS or bool(_WEIGHT_WORD.fullmatch(word))
+
+
+def choose_weight_name(names: Iterable[str]) -> str | None:
+    """Return the attribute of links that holds their weights, if any. A plain name precedes one such as "value"."""
+    return min(
+        filter(is_weight_name, names),
+        key=lambda name: (name != "weight", simplify_heading(name) not in _WEIGHTS),
+        default=None,
+    )
 
 
 def names_ends(names: Sequence[str]) -> bool:

@@ -36,9 +36,8 @@ def from_matrix_market(source: str, text: str, directed: bool | None) -> Any:
     width = 1 if layout == "array" else 2 if field == "pattern" else 3
     if np.loadtxt(lines, np.int64 if "integer" in field else float, comments=None, ndmin=2).shape[1] != width:
         raise ValueError(f"its banner asks for {width} numbers in each line")
-    matrix = sparse.csr_array(io.mmread(BytesIO(content), spmatrix=False), dtype=float)
-    if field == "pattern":
-        matrix = matrix.sign()
+    listed_entries = sparse.coo_array(io.mmread(BytesIO(content), spmatrix=False), dtype=float)
+    matrix = _keep_first_entries(listed_entries, symmetry == "symmetric")
     rows, columns = matrix.nonzero()
     if directed is None:
         if len({*np.sign(rows - columns).tolist()} - {0}) == 1:
@@ -48,6 +47,16 @@ def from_matrix_market(source: str, text: str, directed: bool | None) -> Any:
     for _, _, attributes in graph.edges(data=True) if field == "pattern" else ():
         attributes.clear()
     return graph
+
+
+def _keep_first_entries(entries: Any, is_symmetric: bool) -> Any:
+    """Return a matrix of coordinates in compressed rows, with the first value of a repeated entry and not their sum."""
+    coordinates = np.array(entries.coords)
+    if is_symmetric:  # An entry and its mirror image are one link.
+        _, first, inverse = np.unique(np.sort(coordinates, axis=0), axis=1, return_index=True, return_inverse=True)
+        entries.data = entries.data[first][inverse.ravel()]
+    kept = np.unique(coordinates, axis=1, return_index=True)[1]
+    return type(entries)((entries.data[kept], tuple(coordinates[:, kept])), entries.shape).tocsr()
 
 
 def read_matrix(names: list[str], matrix: Mat, directed: bool | None) -> Any:
