@@ -9,7 +9,7 @@ import codecs
 import os
 import re
 import stat
-from math import inf
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -68,6 +68,11 @@ def check_unpacked(source: object, packed_bytes: int, unpacked_bytes: int) -> No
     """Raise ConfigError if a compressed file has too high a compression ratio, or is too large once unpacked."""
     UNPACKED.check(source, -(-unpacked_bytes // max(packed_bytes, MIN_PACKED_BYTES)))
     BYTES.check(source, unpacked_bytes)
+
+
+def limit_unpacked_bytes(packed_bytes: int) -> int:
+    """Return the largest unpacked size that passes ``check_unpacked``."""
+    return min(UNPACKED.maximum * max(packed_bytes, MIN_PACKED_BYTES), BYTES.maximum)
 
 
 def open_regular(path: str | Path, max_bytes: int = MAX_FILE_BYTES) -> IO[bytes]:
@@ -136,32 +141,49 @@ def read_text(path: str | Path, max_bytes: int = MAX_TEXT_BYTES) -> str:
 def decode_text(content: bytes, source: object = "the file") -> str:
     """Return bytes in UTF-8 or marked UTF-16 as text with Unix line endings. Raises ConfigError for any others."""
     try:
-        return content.decode(find_encoding(content)).replace("\r\n", "\n").replace("\r", "\n")
+        text = content.decode(find_encoding(content, source, is_whole=False))
     except UnicodeError:
         raise ConfigError(f"{str(source)!r} is not in UTF-8. Save it in that encoding.") from None
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def find_encoding(content: bytes, stated: str = "utf-8") -> str:
-    """Return the encoding that a byte order mark of UTF-8 or UTF-16 names, or else the ``stated`` one.
+def find_encoding(content: bytes, source: object, stated: str = "utf-8", is_whole: bool = True) -> str:
+    """Return the encoding of a text: that of its byte order mark, or else UTF-8 or the ``stated`` one.
 
-    ``content`` may be the start of a file, if it ends between two characters. Raises UnicodeError if no encoding fits,
-    except that errors in UTF-8 are left to the decoder.
+    One setting serves the files of all sites, of which some may be in UTF-8. A text that is valid in both encodings is
+    in UTF-8 if the stated one would split its characters. Otherwise no rule can tell, as for the bytes that are both
+    the letter ü of UTF-8 and a Chinese character of GBK, and ConfigError is raised. UnicodeError is raised if neither
+    encoding fits. Unless ``content`` is the whole text, only a mark overrules the stated encoding.
     """
     try:
-        stated = codecs.lookup(stated).name.removesuffix("-sig")
+        "".encode(stated)
     except LookupError:
         raise ConfigError(f"encoding is {stated!r}, which Python does not know. Check its spelling.") from None
     if content.startswith(codecs.BOM_UTF8):
         return "utf-8-sig"
-    if stated == "utf-8" and not re.search(rb"[\0\xfe\xff]", content[:8]):  # No text in UTF-8 has these bytes.
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) and not content.startswith(codecs.BOM_UTF32_LE):
+        return "utf-16"
+    is_wide = len("aa".encode(stated)) - len("a".encode(stated)) > 1
+    if not is_wide and b"\0" in content[:8]:  # This is UTF-16 without a mark, or UTF-32.
+        raise UnicodeError
+    if not is_whole or (is_wide and b"\0" in content):
         return stated
-    from charset_normalizer import from_bytes
-
-    # Any finite threshold of disorder refuses some texts in the stated encoding, such as a unit of measurement.
-    candidates = ["utf-16"] if stated == "utf-8" else ["utf-16", stated]
-    if (match := from_bytes(content, threshold=inf, cp_isolation=candidates).best()) is None:
-        raise UnicodeError(f"it is not in {stated}")
-    return match.encoding
+    lengths = {}
+    for encoding in ("utf-8", stated):
+        with suppress(UnicodeError):
+            lengths[encoding] = len(content.decode(encoding))
+    if not lengths:
+        raise UnicodeError
+    if len(lengths) == 1:
+        return next(iter(lengths))
+    if is_wide or lengths[stated] > lengths["utf-8"]:
+        return "utf-8"
+    if content.isascii() or codecs.lookup(stated).name.startswith("utf-8"):
+        return stated
+    raise ConfigError(
+        f"{str(source)!r} is valid both in UTF-8 and in {stated}, with different letters. Save it as UTF-8 with a byte "
+        "order mark, which Excel calls 'CSV UTF-8'."
+    )
 
 
 def check_nesting(source: object, text: str) -> None:

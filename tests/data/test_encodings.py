@@ -1,18 +1,15 @@
 """UTF-8, marked UTF-16 and the stated encoding are read exactly, and any other file is refused."""
 
-import subprocess
-import sys
-
 import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.data.tables.streams import choose_encoding, open_text
-from dmtl.inputs.files import read_input, read_text
+from dmtl.data.tables.streams import open_text
+from dmtl.inputs.files import find_encoding, read_input, read_text
 from tests.support.commands import dmtl
 
 NAMES = [
-    *(("北京", "gbk"), ("女", "gbk"), ("Я", "cp1251"), ("Łódź", "cp1250"), ("東京", "shift_jis"), ("ไทย", "cp874")),
+    *(("北京", "gbk"), ("男女", "gbk"), ("Я", "cp1251"), ("Łódź", "cp1250"), ("東京", "shift_jis"), ("ไทย", "cp874")),
     *(("Zürich", "latin-1"), ("°C", "cp1252"), ("上😊", "utf-16-le"), ("上😊", "utf-16-be"), ("Київ", "koi8-u")),
 ]
 
@@ -36,8 +33,39 @@ def test_a_long_file_is_read_wherever_its_first_block_ends(name, encoding, tmp_p
             assert file.read() == text
 
 
-def test_a_text_of_symbols_is_read_in_the_stated_encoding(tmp_path):
-    assert "°C".encode("cp1252").decode(choose_encoding(tmp_path, ["°C".encode("cp1252")], "cp1252")) == "°C"
+@pytest.mark.parametrize(
+    ("text", "written", "stated"),
+    [
+        ("°C", "cp1252", "cp1252"),
+        ("女\n", "utf-8", "gbk"),
+        ("女\n", "iso2022-jp", "iso2022-jp"),
+        ("Łask\n", "utf-8", "latin-1"),
+        ("Łask\n", "utf-8", "UTF8"),
+        ("a,b\n", "utf-8", "utf-16-le"),
+        ("a,上\n", "utf-16-le", "utf-16-le"),  # This letter has the byte of a line break.
+        ("a,上\n", "utf-32", "utf-32"),
+        ("Zürich\n", "utf-8-sig", "gbk"),
+        ("Bern\n" * 4000 + "Zürich\n", "utf-8", "latin-1"),
+        ("Ã©\n" * 4000 + "Zürich\n", "latin-1", "latin-1"),
+    ],
+    ids=range(11),
+)
+def test_a_text_in_utf_8_or_the_stated_encoding_is_read_as_written(text, written, stated):
+    content = text.encode(written)
+    assert content.decode(find_encoding(content, "rows.csv", stated)) == text
+
+
+@pytest.mark.parametrize("content", ["Zürich\n".encode(), "女\n".encode("gbk")])
+def test_a_text_with_two_readings_is_refused(content):
+    assert content.decode("utf-8") != content.decode("gbk")
+    with pytest.raises(ConfigError, match=r"'rows\.csv' is valid both in UTF-8 and in gbk.* byte order mark"):
+        find_encoding(content, "rows.csv", "gbk")
+
+
+@pytest.mark.parametrize("stated", ["latin-l", "base64"])
+def test_a_name_that_is_no_encoding_of_text_is_refused(stated):
+    with pytest.raises(ConfigError, match="Python does not know"):
+        find_encoding(b"a", "rows.csv", stated)
 
 
 @pytest.mark.parametrize("read", [read_text, read_input])
@@ -54,16 +82,3 @@ def test_no_encoding_is_proposed(tmp_path):
     done = dmtl("fit", f"{tmp_path}/rows.csv", "--target", "y", "--task", "site", "--out", f"{tmp_path}/model")
     assert done.code == 2
     assert done.stderr.endswith("Save it in the encoding UTF-8, or state the one that it has with --encoding.\n")
-
-
-def test_utf_8_needs_no_library(tmp_path):
-    (tmp_path / "rows.csv").write_text("city\nZürich\n", "utf-8")
-    program = """
-import pathlib, sys
-from dmtl.inputs.files import read_text
-from dmtl.data.tables.streams import open_text
-with open_text(pathlib.Path(sys.argv[1]), "utf-8") as file:
-    assert file.read() == read_text(sys.argv[1])
-assert "charset_normalizer" not in sys.modules
-"""
-    subprocess.run([sys.executable, "-c", program, tmp_path / "rows.csv"], check=True, timeout=120)

@@ -240,6 +240,15 @@ def test_a_matlab_file_with_a_damaged_type_is_refused(tmp_path):
         data(tmp_path / "t.mat")
 
 
+def test_a_matlab_file_on_which_scipy_crashes_is_refused(tmp_path):
+    io.savemat(tmp_path / "t.mat", {"X": np.array([X["1"], None], object)[:1]})
+    content = bytearray((tmp_path / "t.mat").read_bytes())
+    content[144] = 14  # The cell array now claims to hold integers.
+    (tmp_path / "t.mat").write_bytes(content)
+    with pytest.raises(ConfigError, match="it is damaged"):
+        data(tmp_path / "t.mat")
+
+
 def test_check_describes_sparse_rows(tmp_path):
     done = dmtl("check", "--data", str(libsvm(tmp_path)))
     assert done.code == 0, done.stderr

@@ -8,7 +8,6 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data.file import File
-from dmtl.data.tables import streams
 from tests.support.commands import dmtl as command
 from tests.support.reading import read_tables_with
 
@@ -59,26 +58,6 @@ def test_the_stated_encoding_spares_the_files_in_utf_8(encoding):
 def test_the_column_of_tasks_is_found_in_a_first_file_in_utf_8():
     write_sites(CITIES.assign(Höhe=["u", "v"] * 36), b="cp1252")
     assert read("sites", task="Höhe", encoding="cp1252").labels == ("u", "v")
-
-
-@pytest.mark.parametrize(
-    ("text", "written", "stated", "is_utf8"),
-    [
-        ("女\n", "gbk", "gbk", False),  # These bytes are also a letter in UTF-8.
-        ("女\n", "utf-8", "gbk", True),
-        ("女\n", "iso2022-jp", "iso2022-jp", False),
-        ("Łask\n", "utf-8", "latin-1", True),
-        ("Bern\n", "utf-8", "latin-1", False),
-        ("a,上\n", "utf-16-le", "utf-16-le", False),  # This letter has the byte of a line break.
-        ("Bern\n" * 4000 + "Zürich\n", "utf-8", "latin-1", True),
-        ("Ã©\n" * 4000 + "Zürich\n", "latin-1", "latin-1", False),
-    ],
-    ids=range(8),
-)
-def test_only_a_file_that_is_utf_8_to_its_end_overrides_the_encoding(text, written, stated, is_utf8, monkeypatch):
-    monkeypatch.setattr(streams, "BLOCK_BYTES", 3)
-    Path("rows.csv").write_text(text, written)
-    assert streams.is_utf8_despite(Path("rows.csv"), stated) == is_utf8
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import re
 import zlib
-from math import prod
 from pathlib import Path
-from typing import IO, Any, Literal
+from typing import IO, Any, Literal, cast
 from zipfile import is_zipfile
 
 import msgspec
@@ -21,7 +20,8 @@ from dmtl.data.sparse import to_csr
 from dmtl.data.tables._hdf5 import DatasetReader, flatten_rows, list_members
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes, open_text
 from dmtl.data.tables.table import ReadOptions, Table, make_unreadable_error
-from dmtl.inputs.files import FEATURES, check_nesting, check_unpacked
+from dmtl.inputs.files import FEATURES, check_nesting, check_unpacked, limit_unpacked_bytes
+from dmtl.inputs.matlab_process import load_matlab
 from dmtl.inputs.text import fold_name, normalise_name, quote_cell
 
 _LIBSVM = re.compile(
@@ -103,7 +103,7 @@ def read_leaf(path: Path, options: ReadOptions) -> list[Table]:
         check_file(file)
         location = repr(str(file))
         try:
-            with open_text(file, options.encoding) as stream:
+            with open_text(file, options.encoding, options.inspects_text) as stream:
                 text = stream.read()
             check_nesting(file, text[: 2**20])
             for user, arrays in msgspec.json.decode(text, type=_Leaf).user_data.items():
@@ -167,18 +167,16 @@ def _convert_matlab_array(name: str, value: Any) -> Any:
 
 def _read_matlab_5(path: Path, file: IO[bytes]) -> dict[str, Any]:
     """Read the variables of a file up to version 7.2; a cell array becomes a list."""
-    from scipy.io import loadmat, whosmat
-
     _check_matlab_elements(path, file)
-    file.seek(0)
-    container_bytes = sum(prod(shape) * 8 for _, shape, kind in whosmat(file) if kind in ("cell", "struct"))
-    check_unpacked(path, path.stat().st_size, container_bytes)
-    variables = {name: value for name, value in loadmat(file).items() if not name.startswith("__")}
-    return {name: list(value.ravel("F")) if value.dtype.kind == "O" else value for name, value in variables.items()}
+    size = path.stat().st_size
+    result = load_matlab(path, limit_unpacked_bytes(size))
+    if isinstance(result, int):
+        check_unpacked(path, size, result)
+    return cast("dict[str, Any]", result)
 
 
 def _check_matlab_elements(path: Path, file: IO[bytes]) -> None:
-    """Raise an error for unknown element types, on which SciPy crashes, and for contents that unpack too large.
+    """Raise an error for contents that unpack too large, or that lie behind an element of an unknown type.
 
     SciPy would unpack such contents without a bound.
     """

@@ -25,7 +25,7 @@ from dmtl.core.types import Mask
 from dmtl.data.optional import import_optional_module
 from dmtl.data.tables._byte_ranges import read_range
 from dmtl.data.tables.layout import BLANKS, Layout, detect_layout, is_footer, iterate_records
-from dmtl.data.tables.streams import is_utf8_despite, open_text
+from dmtl.data.tables.streams import open_text
 from dmtl.data.tables.table import (
     IDENTIFIER,
     ReadOptions,
@@ -53,25 +53,20 @@ DROPPED_DTYPE = "S32"
 
 def read_delimited(path: Path, options: ReadOptions) -> list[Table]:
     """Return a list with the table of a text file, or an empty list if the file has no rows."""
-    encoding = _choose_encoding(path, options)
+    with open_text(path, options.encoding, options.inspects_text) as file:
+        encoding = file.encoding
     empty_table = Table(str(path), "column", {})
     table = parse_text_table(empty_table, lambda: open_text(path, encoding), options, options.separator)
-    if encoding != options.encoding:
+    if encoding != options.encoding and encoding == "utf-8":
         table = table._replace(notes=(*table.notes, f"valid UTF-8 is read as such, and not as {options.encoding}"))
     return [table] if table.lines is not None else []
 
 
 def list_text_columns(path: Path, options: ReadOptions) -> list[str]:
     """Return the column names from the first lines of a text file, or an empty list if these lines hold no table."""
-    with open_text(path, _choose_encoding(path, options)) as file, suppress(ValueError):
+    with open_text(path, options.encoding, options.inspects_text) as file, suppress(ValueError):
         return detect_layout(str(path), _read_head(str(path), file), options, options.separator).names
     return []
-
-
-def _choose_encoding(path: Path, options: ReadOptions) -> str:
-    """Return the encoding of a file. The setting applies to the files of all sites, of which some may be in UTF-8."""
-    is_utf8 = options.encoding == "utf-8" or (options.inspects_text and is_utf8_despite(path, options.encoding))
-    return "utf-8" if is_utf8 else options.encoding
 
 
 def parse_text_table(

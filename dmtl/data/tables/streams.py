@@ -7,11 +7,10 @@ import gzip
 import io
 import lzma
 import os
-import re
 import sys
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Any
@@ -24,8 +23,6 @@ from dmtl.inputs.files import BYTES, check_unpacked, find_encoding, open_regular
 
 OPENERS: Mapping[str, Callable[[Any], Any]] = MappingProxyType({".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open})
 BLOCK_BYTES = 2**22
-_WHOLE_CHARACTERS = re.compile(rb"(?s)(?:....)*...[\0\t\n ,;]")
-"""Matches the start of a file up to a place that lies between two characters in any encoding."""
 
 
 class EncodingError(ConfigError):
@@ -84,42 +81,29 @@ def open_bytes(path: Path) -> Iterator[IO[bytes]]:
 
 
 @contextmanager
-def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
-    """Open a file as text with Unix line endings. A byte order mark overrides ``encoding``."""
-    with open_bytes(path) as file:
-        start = file.read(2**16)
-        if start.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
-            raise ConfigError(f"{str(path)!r} is a workbook or an archive, and no text. Save it as .csv or .xlsx.")
-        sample = _WHOLE_CHARACTERS.match(start)
-        file.seek(0)
-        try:
-            yield io.TextIOWrapper(file, find_encoding(sample[0] if sample else start, encoding))
-        except UnicodeError:
-            raise explain_encoding(path, encoding.upper()) from None
+def open_text(path: Path, encoding: str, may_be_utf8: bool = False) -> Iterator[io.TextIOWrapper]:
+    """Open a file as text with Unix line endings. A byte order mark overrides ``encoding``.
 
-
-def is_utf8_despite(path: Path, encoding: str) -> bool:
-    """Return whether a file is valid UTF-8, whose characters ``encoding`` would split or whose lines it would join.
-
-    Validity alone proves too little, since many characters of GBK or Shift JIS are also one character of UTF-8.
+    With ``may_be_utf8``, so does a text in UTF-8 without a mark, for which the whole file is read once more.
     """
-    is_misread = False
-    with suppress(UnicodeError, LookupError), open_bytes(path) as file, io.TextIOWrapper(file, "utf-8") as stream:
-        while (text := stream.read(BLOCK_BYTES)) and "\0" not in text:
-            other_text = text.encode().decode(encoding, "replace")
-            is_misread |= len(other_text) > len(text) or other_text.count("\n") < text.count("\n")
-        return is_misread and not text
-    return False
+    with open_bytes(path) as file, translate_decoding_errors(path, encoding):
+        is_whole = may_be_utf8 and encoding != "utf-8"
+        content = file.read(-1 if is_whole else 8)
+        if content.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+            raise ConfigError(f"{str(path)!r} is a workbook or an archive, and no text. Save it as .csv or .xlsx.")
+        actual_encoding = find_encoding(content, path, encoding, is_whole)
+        del content
+        file.seek(0)
+        yield io.TextIOWrapper(file, actual_encoding)
 
 
-def choose_encoding(path: Path, texts: Sequence[bytes], stated: str) -> str:
-    """Return utf-8 if all texts are valid in it, or else the ``stated`` encoding; raise ConfigError if both fail."""
-    content = b"\n".join(texts)
-    for encoding in ("utf-8", stated):
-        with suppress(UnicodeError):
-            content.decode(actual_encoding := find_encoding(content, encoding))
-            return actual_encoding
-    raise explain_encoding(path, stated.upper())
+@contextmanager
+def translate_decoding_errors(path: Path, encoding: str) -> Iterator[None]:
+    """Turn a UnicodeError into the error for a file that is not in this encoding."""
+    try:
+        yield
+    except UnicodeError:
+        raise explain_encoding(path, encoding.upper()) from None
 
 
 def explain_encoding(path: Path, encoding: str) -> EncodingError:
