@@ -21,7 +21,6 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._decision import Decision
 from dmtl.core._needs import Sharing
 from dmtl.core._observations import LINEAR_LOSSES
@@ -540,7 +539,7 @@ class Plan:
 
 def ends_on_true_rows(plan: Plan) -> bool:
     """Return whether sites that blend rows for their messages end with a model of the true rows, never to be sent."""
-    is_personal = plan.config.personalise or plan.method._personalises or has_auto_strength(plan.method)
+    is_personal = plan.config.personalise or plan.method._personalises or plan.method._learns_strength
     return bool(is_personal and plan._data.guards_models and not (plan.config.stream or plan.config.private))
 
 

@@ -43,7 +43,7 @@ ALIASES = (
     Alias("algorithm", "D-SGD D-PSGD decentralised-SGD gossip-SGD", "diffusion", f"{_STEP_ORDER_NOTE} {_BATCH_NOTE}"),
     Alias("algorithm", "DGD", "diffusion", _STEP_ORDER_NOTE),
     Alias("algorithm", "ATC", "diffusion"),
-    Alias("algorithm", "gossip", "laplacian:strength=auto", "For one common model, dmtl chooses 'diffusion'."),
+    Alias("algorithm", "gossip", "adaptive-gossip", "For one common model, dmtl chooses 'diffusion'."),
     Alias("algorithm", "BRIDGE BRIDGE-T", "diffusion", _STEP_ORDER_NOTE, "trimmed-mean"),
     Alias("algorithm", "BRIDGE-M", "diffusion", _STEP_ORDER_NOTE, "median"),
     Alias("algorithm", "BRIDGE-K", "diffusion", _STEP_ORDER_NOTE, "krum"),

@@ -12,7 +12,7 @@ import msgspec
 
 from dmtl.core.errors import ConfigError
 from dmtl.formats.migration import adopt_settings
-from dmtl.formats.settings import is_dump, map_specs, strip_added_settings
+from dmtl.formats.settings import is_dump, map_specs, restore_former_name, strip_added_settings
 from dmtl.formats.table import FORMAT, RETIRED
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MAX_RANKS
@@ -255,8 +255,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         and keeps its rank and its test rows.
     equal_screens : bool, optional
         Whether all screens are treated alike, whoever wrote them. Each then gets a row for every neighbour, with the
-        rank's own vector for a missing message or an inactive link. ``strength=auto`` reads no screen's trust, and the
-        plain average takes the default step size of the other screens. A study with a screen of yours turns this on.
+        rank's own vector for a missing message or an inactive link. ``adaptive-gossip`` reads no screen's trust, and
+        the plain average takes the default step size of the other screens. A study with a screen of yours turns it on.
     planning : dict, optional
         A record that dmtl fills in, so that stored settings plan the same run again. It holds the decisions that the
         other settings do not show, such as that ``"auto"`` has chosen the screen.
@@ -479,6 +479,7 @@ def select_result_settings(config: Config) -> dict[str, Any]:
     config = resolve_scales(config)
     scales = {"truthful_scales": config.truthful_scales and not _has_idle_scales(config)}
     settings = strip_added_settings(map_specs(msgspec.to_builtins(config) | scales | RETIRED["config"], _add_retired))
+    settings["algorithm"] = restore_former_name(settings["algorithm"])
     link = parse_link(config.link)
     settings["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
     for key in {*_HOUSEKEEPING_KEYS, *_TIMING_KEYS} - set(_TIMING_KEYS if config.asynchronous else ()):

@@ -41,8 +41,9 @@ _METHODS = (
     _make_family(
         "coupled",
         "a model for each task, tied to those of its neighbours",
-        """amtl bounded-pull collaborative cross-stitch dada laplacian laplacian-diffusion local many-task-hierarchy
-        median-pull model-propagation network-lasso private-coordinate-descent relationship-network""",
+        """adaptive-gossip amtl bounded-pull collaborative cross-stitch dada laplacian laplacian-diffusion local
+        many-task-hierarchy median-pull model-propagation network-lasso private-coordinate-descent
+        relationship-network""",
     ),
     _make_family(
         "one model",
@@ -104,11 +105,11 @@ RECOMMENDATIONS: Mapping[str, str] = MappingProxyType(
     {
         "auto": "if sites may share summaries such as X'X",
         "empirical-bayes": "for small linear models, for which it is the usual default",
-        "laplacian:strength=auto": "to gossip behind a screen of your choice",
+        "adaptive-gossip": "to gossip behind a screen of your choice",
     }
 )
 """The methods to try first, as ``--algorithm`` takes them, and the purpose of each."""
-RECOMMENDED = tuple(spec.partition(":")[0] for spec in RECOMMENDATIONS)
+RECOMMENDED = tuple(RECOMMENDATIONS)
 """The names of these methods. They are listed in this order within their families."""
 _WITHOUT_DEFENCE = {
     "trace-norm": "central-fista central-ista central-pnopt central-sparsa dgsp dnsp frank-wolfe",

@@ -5,8 +5,9 @@ import pytest
 import scipy.optimize
 
 import dmtl
+from dmtl.algorithms.auto.adaptive_gossip import method as adaptive
+from dmtl.algorithms.auto.adaptive_gossip import posteriors
 from dmtl.algorithms.auto.empirical_bayes import rows
-from dmtl.algorithms.coupled import _adaptive, _posteriors
 from dmtl.algorithms.wrappers._personalised import posterior
 from dmtl.planner.methods import default_method as _default_method
 from dmtl.settings.config import parse_config
@@ -67,18 +68,18 @@ def test_single_precision_leaves_the_cross_validated_ridges_as_they_are(monkeypa
 @pytest.mark.parametrize("classes", [2, 4])
 def test_gossip_keeps_its_gain_with_fewer_searches_in_single_precision(tmp_path, monkeypatch, classes):
     data = write_table(tmp_path, classes, count=4000)
-    calls = count_calls(monkeypatch, _posteriors._OfClasses, "_condition")
+    calls = count_calls(monkeypatch, posteriors._OfClasses, "_condition")
     exact_loss = measure_losses(data, "gossip").mean()
     exact_count = len(calls)
-    monkeypatch.setattr(_posteriors, "_MANY_PRODUCTS", 0)
-    monkeypatch.setattr(_adaptive, "LARGE_WORK", 0)
+    monkeypatch.setattr(posteriors, "_MANY_PRODUCTS", 0)
+    monkeypatch.setattr(adaptive, "LARGE_WORK", 0)
     monkeypatch.setattr(posterior, "LARGE_WORK", 0)
     loss = measure_losses(data, "gossip").mean()
     assert len(calls) - exact_count < exact_count / 2
     assert loss < 1.02 * exact_loss
 
 
-@pytest.mark.parametrize(("settings", "method"), [({}, "laplacian"), ({"test_set": "common"}, "diffusion")])
+@pytest.mark.parametrize(("settings", "method"), [({}, "adaptive-gossip"), ({"test_set": "common"}, "diffusion")])
 def test_many_evenly_dealt_rows_get_gossip_that_starts_at_learning_alone(tmp_path, monkeypatch, settings, method):
     config = parse_config({"data": write_table(tmp_path, 8), "partition": "iid", **settings})
     assert dmtl.plan(config).config.algorithm["name"] == "diffusion"

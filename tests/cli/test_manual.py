@@ -121,7 +121,7 @@ def test_the_plain_list_counts_every_kind_and_fits_on_a_page():
 
 
 def test_the_same_three_methods_are_recommended_everywhere():
-    assert list(RECOMMENDATIONS) == ["auto", "empirical-bayes", "laplacian:strength=auto"]
+    assert list(RECOMMENDATIONS) == ["auto", "empirical-bayes", "adaptive-gossip"]
     overviews = [output("--help"), sys.modules["dmtl"].__doc__]
     lists = [output("list"), output("list", "algorithms")]
     for spec, purpose in RECOMMENDATIONS.items():

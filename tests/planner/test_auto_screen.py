@@ -71,7 +71,7 @@ def test_the_defence_and_the_length_of_a_run_do_not_depend_on_the_attackers(meth
 
     calm = describe()
     assert calm == describe(byzantine="0,2", attack="alie")
-    assert calm[-2:] == ("", 60 if calm[0].get("strength") == "auto" else 300)
+    assert calm[-2:] == ("", 60 if calm[0]["name"] == "adaptive-gossip" else 300)
 
 
 @pytest.mark.parametrize("method", ["pdmm", "mocha:strength=1", "network-lasso", "fedem"])

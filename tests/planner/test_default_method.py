@@ -29,9 +29,9 @@ TABLE = [
     ({"time_varying": "matching"}, "empirical-bayes"),
     ({"transport": "simulated-async"}, "empirical-bayes"),
     ({"ranks": 1}, "empirical-bayes"),
-    (EVEN | {"shift": "rotation", "data": "digits"}, "laplacian"),
-    ({"data": "synthetic:rows=12,features=400"}, "laplacian"),
-    (DIRECTED, "laplacian"),
+    (EVEN | {"shift": "rotation", "data": "digits"}, "adaptive-gossip"),
+    ({"data": "synthetic:rows=12,features=400"}, "adaptive-gossip"),
+    (DIRECTED, "adaptive-gossip"),
     (CLASSES | {"loss": "hinge"}, "laplacian"),
     ({"stream": 2}, "hedged-stream"),
     (CLASSES | {"loss": "hinge", "stream": 2}, "resilient-mtl"),
@@ -49,19 +49,19 @@ TABLE = [
     (EVEN | {"algorithm": "primal-dual", "transport": "simulated-async"}, "empirical-bayes"),
     ({"algorithm": "primal-dual:rho=2"}, "pdmm"),
     ({"algorithm": "primal-dual", "personalise": True}, "pdmm"),
-    ({"algorithm": "gossip"}, "laplacian"),
+    ({"algorithm": "gossip"}, "adaptive-gossip"),
     (EVEN | {"algorithm": "gossip"}, "diffusion"),
-    ({"screen": "median"}, "laplacian"),
+    ({"screen": "median"}, "adaptive-gossip"),
     (EVEN | {"screen": "median"}, "diffusion"),
-    ({"tune": "auto"}, "laplacian"),
-    ({"personalise": True}, "laplacian"),
+    ({"tune": "auto"}, "adaptive-gossip"),
+    ({"personalise": True}, "adaptive-gossip"),
     ({"step_size": 0.1}, "diffusion"),
     ({"algorithm": "gossip", "step_size": 0.1}, "diffusion"),
 ]
 UNDEFENDED = [
-    ({"screen": "none"}, "laplacian"),
+    ({"screen": "none"}, "adaptive-gossip"),
     (EVEN | {"screen": "average"}, "diffusion"),
-    (DIRECTED | {"screen": "average"}, "laplacian"),
+    (DIRECTED | {"screen": "average"}, "adaptive-gossip"),
     ({"stop": "gap=1e-3"}, "mocha"),
     (CLASSES | {"stop": "gap=1e-3", "loss": "softmax"}, "joint-sparse"),
     ({"algorithm": "diffusion", "loss": "mlp:hidden=2"}, "diffusion"),
@@ -110,8 +110,6 @@ def run_simulate(options):
 def test_the_table_holds_and_the_choice_is_defended(start, options, method):
     stored = start(options)
     assert stored["algorithm"]["name"] == method
-    if method == "laplacian" and options.get("loss") != "hinge":
-        assert stored["algorithm"]["strength"] == "auto"
     has_own_defence = method in ("empirical-bayes", "median-pull", "resilient-mtl")
     assert (has_own_defence or stored["screen"][-1]["name"] != "average") == ((options, method) in TABLE)
 
@@ -135,13 +133,13 @@ def test_stored_settings_plan_the_same_run_without_choosing(options, method):
     [
         ({}, "empirical-bayes"),
         ({"algorithm": "primal-dual"}, "empirical-bayes"),
-        ({"algorithm": "gossip"}, "laplacian"),
-        ({"screen": "median"}, "laplacian"),
-        ({"tune": "auto"}, "laplacian"),
-        ({"personalise": True}, "laplacian"),
+        ({"algorithm": "gossip"}, "adaptive-gossip"),
+        ({"screen": "median"}, "adaptive-gossip"),
+        ({"tune": "auto"}, "adaptive-gossip"),
+        ({"personalise": True}, "adaptive-gossip"),
         ({"loss": "mlp:hidden=2"}, "median-pull"),
         ({"algorithm": "gossip:step_size=0.1"}, "diffusion"),
-        ({"columns": 2}, "laplacian"),
+        ({"columns": 2}, "adaptive-gossip"),
     ],
     ids=str,
 )
@@ -210,7 +208,7 @@ def test_a_stated_average_is_another_request_than_none():
         ("--over byzantine=0,1 --screen median", "diffusion."),
         ("--over attack=alie,ipm --byzantine 1 --screen auto", "diffusion."),
         ("--over byzantine=0,1", "empirical-bayes."),
-        ("--over topology=ring,complete --screen median", "laplacian."),
+        ("--over topology=ring,complete --screen median", "adaptive-gossip."),
         ("--over partition=natural,iid", "empirical-bayes or diffusion."),
     ],
 )

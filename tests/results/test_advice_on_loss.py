@@ -41,21 +41,21 @@ NETWORK = {"algorithm": {"name": "diffusion"}, "task": {"name": "mlp"}}
 @pytest.mark.parametrize(("is_attacked", "is_screened"), [(False, False), (False, True), (True, False), (True, True)])
 def test_a_fixed_strength_is_advised_the_automatic_one_and_a_missing_screen(is_attacked, is_screened):
     advice = advise_if_worse_than_alone(REGRESSION, is_attacked, is_screened)
-    assert advice.startswith("Try --algorithm laplacian:strength=auto")
+    assert advice.startswith("Try --algorithm adaptive-gossip")
     assert ("--screen auto" in advice) == (is_attacked and not is_screened)
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        {"algorithm": {"name": "laplacian", "strength": "auto"}},
+        {"algorithm": {"name": "adaptive-gossip"}},
         {"algorithm": {"name": "network-lasso", "strength": 1.0}},
         {"task": {"name": "hinge"}},
         {"stream": 1},
     ],
 )
 def test_the_automatic_strength_is_not_advised_where_it_was_tried_or_cannot_run(change):
-    assert "strength=auto" not in advise_if_worse_than_alone(REGRESSION | change, False, True)
+    assert "adaptive-gossip" not in advise_if_worse_than_alone(REGRESSION | change, False, True)
 
 
 @pytest.mark.parametrize(

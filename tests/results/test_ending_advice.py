@@ -15,7 +15,7 @@ def run(options, folder):
 
 def test_a_short_run_of_gossip_is_advised_more_rounds_and_the_automatic_strength(tmp_path):
     output = run("--data produc --tasks 0-5 --algorithm laplacian:strength=1 --screen median --rounds 12", tmp_path)
-    assert "Try more --rounds. Try --algorithm laplacian:strength=auto" in output
+    assert "Try more --rounds. Try --algorithm adaptive-gossip" in output
 
 
 def test_a_network_that_loses_to_a_run_beside_it_is_advised_the_automatic_method(tmp_path):

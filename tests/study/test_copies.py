@@ -22,7 +22,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
 OWN = f"{own_rules.__file__}:"
 OPTIONS = {"data": "synthetic:rows=20,features=4", "ranks": 8, "topology": "complete", "rounds": 6, "byzantine": 1}
-BUDGET, ROWS, TRUST = "in the budget", "in the rows that", "strength=auto read"
+BUDGET, ROWS, TRUST = "in the budget", "in the rows that", "adaptive-gossip read"
 STEPS = "To make them equal, state one"
 COPIES = [
     ("median", "median"),

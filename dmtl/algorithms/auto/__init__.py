@@ -1,1 +1,1 @@
-"""The methods among which ``auto`` chooses, apart from the one for streams."""
+"""The two defaults and the other methods among which ``auto`` chooses, apart from the one for streams."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import ceil, sqrt
-from typing import Any, Literal, NamedTuple, cast, get_args
+from typing import ClassVar, Literal, NamedTuple, cast, get_args
 
 import numpy as np
 
@@ -18,7 +18,7 @@ from dmtl.core._newton import WARM_TOLERANCE
 from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
 from dmtl.core.task import Proximable, Smooth
-from dmtl.core.types import Inbox, Method, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
 
 _Solver = Literal["auto", "fast", "gradient", "proximal"]
 
@@ -29,8 +29,6 @@ It costs some 40 gradients, and saves 9 rounds of 10.
 """
 _TRIAL, _SHORTEST = 12, 8
 """The rounds that the models need to follow a change of the settings at strength 1, and the minimum at any strength."""
-_ADAPTIVE_ROUNDS = 60
-"""The default number of rounds with strength=auto."""
 _MIN_RELATIVE_RHO = 1e-6
 """The smallest rho, relative to L. A rank without neighbours or without strength would otherwise have rho = 0."""
 
@@ -84,36 +82,27 @@ class Laplacian(Accelerated[State], Accelerable):
     that of 'central-fista:penalty=(laplacian)'. Those of 'mocha', 'pmtl' and others have no factor w_kl, which with
     metropolis weights is 1 / (1 + the larger degree of k and l).
 
-    With strength=auto the ranks learn how much their tasks differ, and minimise no fixed objective. That takes 60
-    rounds, works with every screen and on directed graphs, and ignores the loss's l2. In round t a rank
-    1. screens the proposals, which gives a centre c, and takes its own contribution out of it;
-    2. takes the median of their votes on two variances, those of a task's slopes and of its level around c;
-    3. computes its posterior mean x under that prior, and votes for the variances that its own rows suggest;
-    4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
-    After 6 and 12 rounds, features with large slopes in c get more of the variance. For least squares the evidence
-    decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
-    A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. A classifier
-    keeps the latter if the first proposals predict its rows far worse than its other rows do. That is no
-    guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
-    The setting serves least squares, logistic and softmax. Other losses, --stream and --private get strength=1 and a
-    warning. It is ours, and in neither paper. An unstated strength is auto, unless a solver, a step size, a ridge,
-    mini-batches or --tune ask for a fixed objective.
+    strength=auto runs 'adaptive-gossip' in place of this method, and so does an unstated strength, unless a solver, a
+    step size, a ridge, mini-batches or --tune ask for a fixed objective. Where that method cannot run, strength=auto
+    becomes 1 with a warning, and an unstated strength is estimated.
 
     Differences from the papers: the regulariser's gradient is taken at the same point as that of the loss. The
     diffusion form takes it after the gradient step, and its limit is off by O(mu).
 
-    Message: z, or x without a momentum, f = 1; with strength=auto the proposal and a vector with two votes, f = 2.
+    Message: z, or x without a momentum, f = 1.
     Evgeniou, Micchelli and Pontil, "Learning multiple tasks with kernel methods", JMLR 6, 2005 (the regulariser);
     Nassif, Vlaski, Richard and Sayed, "Learning over multitask graphs", IEEE Open Journal of Signal Processing 1,
     2020 (on a network).
     """
 
     strength: float | Literal["auto"] = 1.0
-    """weight of the regulariser, at least 0; auto: learnt from the rows; unless stated, auto or else estimated"""
+    """weight of the regulariser, at least 0; auto: run 'adaptive-gossip'; unless stated, auto or else estimated"""
     step_size: Schedule | None = None
     """mu; default: 1 / (L + 2 strength c), L the Lipschitz constant of the task's gradient"""
     solver: _Solver = "auto"  # type: ignore[assignment]
     """fast: with a momentum, where that is safe; proximal: local solves; gradient: gradient steps; auto: by the run"""
+
+    needs: ClassVar[Needs] = Needs.UNDIRECTED
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'laplacian' step_size")
@@ -127,15 +116,6 @@ class Laplacian(Accelerated[State], Accelerable):
             )
 
     @property
-    def needs(self) -> Needs:
-        """The requirements: a fixed strength needs undirected links, or the pulls are not a regulariser's gradient."""
-        return Needs.NOTHING if self.strength == "auto" else Needs.UNDIRECTED
-
-    @property
-    def _default_rounds(self) -> int:  # type: ignore[override]
-        return _ADAPTIVE_ROUNDS if self.strength == "auto" else 0
-
-    @property
     def _fixed_strength(self) -> float:
         """The strength as a number. Raise ConfigError if it is 'auto'."""
         if self.strength == "auto":
@@ -145,23 +125,13 @@ class Laplacian(Accelerated[State], Accelerable):
             )
         return self.strength
 
-    def _bind_to_graph(self, info: Any) -> Method:
-        """Return the method itself, or ``AdaptiveGossip`` for strength=auto."""
-        if self.strength != "auto":
-            return self
-        from dmtl.algorithms.coupled._adaptive import AdaptiveGossip  # Other runs need not load it.
-
-        return AdaptiveGossip()
-
     @property
     def accelerated(self) -> bool:
         """Whether the method uses a momentum for the tasks that allow it."""
         return self.solver == "fast" and self.step_size is None
 
     def _decide_solver(self, run: MethodFacts) -> Decision:
-        """Choose 'proximal' for strength=auto, or where local solves are wanted and possible; else the usual solver."""
-        if self.strength == "auto":
-            return Decision(SOLVER, "proximal", "with strength=auto a rank solves its local problem in each round.")
+        """Choose 'proximal' where local solves are wanted and possible, and otherwise the usual solver."""
         is_wanted = self.solver == "proximal" or run.prefers_local_solves
         if not is_wanted or run.needs_gradients or self.step_size is not None:
             return Accelerable._decide_solver(self, run)
@@ -236,8 +206,3 @@ class Laplacian(Accelerated[State], Accelerable):
         if cast(Proximable, task).direct_prox or smoothness > _STIFFNESS_THRESHOLD * rho:
             return rho, True
         return rho + smoothness, False
-
-
-def has_auto_strength(method: Method) -> bool:
-    """Return whether a method is 'laplacian' with strength=auto."""
-    return isinstance(method, Laplacian) and method.strength == "auto"

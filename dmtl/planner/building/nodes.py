@@ -13,7 +13,6 @@ import numpy as np
 from dmtl.algorithms.consensus.extrema import compute_robust_maximum
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.wrappers.until import MIN_STEPS_BEFORE_CHECK, SETTLED, Until
 from dmtl.attacks.omniscient import Knowledge, bind_knowledge, walk_attacks
 from dmtl.core._batched.values import RankSet
@@ -143,7 +142,7 @@ class NodeFactory:
         """
         check_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central_algorithms[rank] if self._is_central else self._apply_common_step(task)
-        if has_auto_strength(self.method):
+        if self.method._learns_strength:
             method = self._method_with_shared_fits
         if not self.config.stop or is_gap_criterion(
             self.config.stop
@@ -176,7 +175,7 @@ class NodeFactory:
             # No metric of a run depends on a Byzantine rank's final model, and for a wide task the step takes seconds.
             skips_last_step=rank in self.byzantine and task.dim > MAX_MIXED_PARAMETERS,
             reads_models=bool(self.config.personalise) and self._payload is not Payload.OTHER,
-            keeps_model=has_auto_strength(self.method),
+            keeps_model=self.method._learns_strength,
             selects_neighbours=self.screen._selects_neighbours and not self.config.equal_screens,
             personalises=bool(self.config.personalise),
             build_true_task=self.build_true_task,
@@ -185,7 +184,7 @@ class NodeFactory:
     @cached_property
     def _method_with_shared_fits(self) -> Algorithm[Any]:
         """The gossip method that learns its strength, set to share its local fits with the personalising step."""
-        return cast("Algorithm[Any]", replace(cast(Any, self.algorithm), local_fits=self.local_fits))
+        return cast("Algorithm[Any]", cast(Any, self.algorithm).share_fits(self.local_fits))
 
     @cached_property
     def _payload(self) -> Payload:
@@ -387,7 +386,7 @@ def count_repeated_rounds(method: Method, compressor: Compressor | None) -> int:
     if not (compressor and compressor.feedback):
         return 0
     is_hedged = find_builtin_method(method) == "empirical-bayes"
-    return _REPEATED_ROUNDS if is_hedged or has_auto_strength(method) else 0
+    return _REPEATED_ROUNDS if is_hedged or method._learns_strength else 0
 
 
 def compute_common_smoothness(

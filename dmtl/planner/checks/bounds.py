@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._vacancies import Vacancies
 from dmtl.core.types import Method, Screen
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -25,7 +24,7 @@ def has_local_start(config: Config, method: Method, screen: Screen) -> bool:
 
     This model has seen all of the rank's rows, so it would invalidate the cross-validation of ``--tune``.
     """
-    is_wanted = screen._starts_alone or has_auto_strength(method)
+    is_wanted = screen._starts_alone or method._learns_strength
     return bool(config.personalise) and is_wanted and not (config.tune or config.start_from)
 
 

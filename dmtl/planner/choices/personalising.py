@@ -78,7 +78,7 @@ def _count_features(config: Config, facts: RunFacts) -> int:
 def _find_obstacle(config: Config, method: Method, facts: RunFacts) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
     feature_count = _count_features(config, facts)
-    # With this step 'laplacian' learns its strength, which needs the rows as an array.
+    # With this step 'laplacian' runs as 'adaptive-gossip', which needs the rows as an array.
     fits_array = not is_sparse(facts.data.pool.x) or facts.data.longest * (feature_count + 1) <= MAX_DENSE_ENTRIES
     is_wide = config.personalise or fits_array
     max_features = MAX_FEATURES if is_wide else 1000

@@ -1,13 +1,15 @@
-"""Decide whether ``laplacian`` learns its coupling strength, and whether that of a method is left to the data."""
+"""Decide whether ``adaptive-gossip`` runs in place of ``laplacian``, and whether a strength is left to the data."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dmtl.algorithms.coupled.laplacian import Laplacian, has_auto_strength
+from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.core._component import has_declared_value
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core._needs import Sharing
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.inheritance import list_overrides
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Task
 from dmtl.planner.choices.personalising import MAX_FEATURES, PERSONALISABLE_LOSSES
@@ -17,7 +19,7 @@ from dmtl.planner.common.termination import MIN_FIXED_ROUNDS
 from dmtl.planner.screening.auto_screen import is_screen_auto
 from dmtl.planner.stages.situation import RunFacts
 from dmtl.settings.config import Config
-from dmtl.settings.specs import describe_as_spec
+from dmtl.settings.specs import make_from_spec
 from dmtl.tasks.linear import LinearTask
 
 ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
@@ -32,36 +34,50 @@ _DEFAULT_RIDGE = 1e-3
 
 
 def decide_strength(log: DecisionLog, method: Method, facts: RunFacts) -> tuple[DecisionLog, Method]:
-    """Let an unstated strength of 'laplacian' be ``auto``, and replace this value by 1 if the run cannot learn it.
+    """Let 'adaptive-gossip' run in place of a 'laplacian' whose strength is ``auto``, or is left to it.
 
     A run that learns its strength drops ``--tune``, and gets a default number of rounds if messages may be late or
-    lost.
+    lost. Raises CompatibilityError if the user has named such a method, and the run cannot learn a strength.
     """
-    if not isinstance(method, Laplacian):
+    if isinstance(method, Laplacian):
+        log, method = _decide_laplacian(log, method, facts)
+    if not method._learns_strength:
         return log, method
-    if has_auto_strength(method):
-        if obstacle := find_obstacle_to_learning(log.config, facts):
-            reason = f"'laplacian' takes strength=1 in place of auto, which {obstacle}."
-            return log.change_method(method, [Decision(_STRENGTH_SETTING, 1.0, reason, Notice.WARNING)])
-    elif _is_left_to_auto(log, method, facts):
-        reason = "'laplacian' learns its strength; laplacian:strength=1 keeps it fixed."
-        log, method = log.change_method(method, [Decision(_STRENGTH_SETTING, "auto", reason, Notice.LOG)])
-    else:
-        return log, method
+    if obstacle := find_obstacle_to_learning(log.config, facts):
+        raise CompatibilityError(f"'adaptive-gossip' {obstacle}. Use 'laplacian', which has a fixed strength.")
 
-    log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
     config = log.config
     if config.tune:
-        log = log.decide("tune", "", "strength=auto learns both the strength and the ridge.")
+        log = log.decide("tune", "", "'adaptive-gossip' learns both the strength and the ridge.")
     if not (config.rounds or config.stop) and (config.time_varying or facts.network.conditions.incomplete):
         log = log.decide("rounds", MIN_FIXED_ROUNDS, "ranks need more rounds if some messages do not arrive.")
     return log, method
 
 
+def _decide_laplacian(log: DecisionLog, method: Laplacian, facts: RunFacts) -> tuple[DecisionLog, Method]:
+    """Return the log and 'adaptive-gossip' if the settings ask for it and the run allows it, or else a 'laplacian'."""
+    if method.strength != "auto":
+        if not _is_left_to_auto(log, method, facts):
+            return log, method
+        reason = "'laplacian' without a strength runs as 'adaptive-gossip'; laplacian:strength=1 keeps it fixed."
+    elif obstacle := find_obstacle_to_learning(log.config, facts):
+        reason = f"'laplacian' takes strength=1 in place of auto, which {obstacle}."
+        return log.change_method(method, [Decision(_STRENGTH_SETTING, 1.0, reason, Notice.WARNING)])
+    elif overrides := list_overrides(type(method)) - {"strength"}:
+        raise CompatibilityError(
+            f"{type(method).__name__} has strength=auto, which runs 'adaptive-gossip' and would ignore its own "
+            f"{min(overrides)!r}. Give a number, or inherit from dmtl.algorithms.AdaptiveGossip."
+        )
+    else:
+        reason = "'laplacian' with strength=auto runs as 'adaptive-gossip'."
+    spec = {"name": "adaptive-gossip"}
+    return log.decide("algorithm", spec, reason, Notice.LOG), make_from_spec("algorithm", spec)
+
+
 def warn_of_ignored_ridge(method: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
     """Return a warning if a setting makes the method learn its ridge, and the loss or a given task states another."""
-    if has_auto_strength(method):
-        learner = "laplacian:strength=auto"
+    if method._learns_strength:
+        learner = "adaptive-gossip"
         alternative = "laplacian:strength=1"
     elif config.algorithm["name"] == "local" and getattr(method, "best", False):
         learner = "local:best=true"
@@ -105,10 +121,13 @@ def is_left_to_estimate(log: DecisionLog, method: Method) -> bool:
 def _is_left_to_auto(log: DecisionLog, method: Laplacian, facts: RunFacts) -> bool:
     """Return whether the run can learn the strength, and has no setting that belongs to a fixed objective.
 
-    Such settings are those of 'laplacian' itself, ``--tune``, ``--start-from``, a ridge and mini-batches.
+    Such settings are those of 'laplacian' itself, ``--tune``, ``--start-from``, a ridge and mini-batches. A
+    subclass that changes anything keeps its own steps.
     """
     config = log.config
-    if method != Laplacian() or not is_unstated(log, method, "strength") or config.tune or config.start_from:
+    if list_overrides(type(method)) or method.step_size is not None or method.solver != "auto":
+        return False
+    if not is_unstated(log, method, "strength") or config.tune or config.start_from:
         return False
     if log.find_stated_for_component("task", "l2") not in (None, "auto") or _find_own_ridge(config, facts.tasks):
         return False

@@ -99,7 +99,8 @@ def _try_candidates(
                 assessed_judging is Judging.COSTLY and method._screen_for_few_rows
             ):
                 return _try_candidates(log, method, facts, assessed_judging, complete_plan)
-        if candidate["name"] == JUDGING_SCREEN and plan.config.algorithm.get("solver") == "proximal":
+        has_local_solves = plan.method._learns_strength or plan.config.algorithm.get("solver") == "proximal"
+        if candidate["name"] == JUDGING_SCREEN and has_local_solves:
             parts[-1] = {**candidate, "steps": _ANCHOR_STEPS}
             plan = complete_plan(log.set_without_record(screen=[*config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)

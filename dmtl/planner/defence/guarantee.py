@@ -34,7 +34,6 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Needs, Vec
@@ -105,9 +104,9 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if exposure := method.exposure() or method.broken_sum():
         return Guarantee(weakness=f"{name!r} {exposure.partition('. ')[0].rstrip('.')}")
     if is_sure_to_personalise(plan.config) and (has_built_in_screen(plan) or not plan.screen.linear):
-        if has_auto_strength(plan.method) and (plan.config.task or {}).get("name") != "least-squares":
+        if plan.method._learns_strength and (plan.config.task or {}).get("name") != "least-squares":
             return Guarantee(_STRETCHED_CLAIM.describe())
-        is_by_groups = has_local_start(plan.config, plan.method, plan.screen) and not has_auto_strength(plan.method)
+        is_by_groups = has_local_start(plan.config, plan.method, plan.screen) and not plan.method._learns_strength
         return Guarantee((PERSONALISED_BY_GROUPS_CLAIM if is_by_groups else PERSONALISED_CLAIM).describe())
 
     topology = plan.topology
@@ -272,7 +271,7 @@ def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
     if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
-    if has_auto_strength(plan.method):
+    if plan.method._learns_strength:
         return Guarantee(weakness="attackers may slowly shift coefficients that a rank's rows cannot check")
     resistance = _gather_resistance(plan)
     for rank in attacker_counts:

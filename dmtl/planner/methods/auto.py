@@ -11,9 +11,9 @@ from statistics import median_low
 
 import msgspec
 
+from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
 from dmtl.algorithms.auto.empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms.auto.mixed_model.method import Auto, MixedModel
-from dmtl.algorithms.coupled.laplacian import Laplacian, has_auto_strength
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -114,7 +114,7 @@ def _plan_directed(auto: Auto, draft: Draft, obstacle: str) -> Plan:
     from dmtl.algorithms.auto.median_pull.method import MedianPull
 
     if plan := _plan_directed_gossip(auto, draft):
-        name = "'laplacian:strength=auto'" if has_auto_strength(plan.method) else "'diffusion'"
+        name = repr(plan.config.algorithm["name"])
         defence = "a screen and personalising" if plan.config.personalise else "a screen"
         return _record_choice(
             plan, add_reason(f"'auto' chose {name} with {defence}", f"the graph is directed and {obstacle}")
@@ -252,7 +252,7 @@ def _plan_directed_gossip(auto: Auto, draft: Draft) -> Plan | None:
     """
     log = draft.settings
     has_fixed_strength = bool(find_obstacle_to_learning(log.config, draft.facts))
-    method = Diffusion() if has_fixed_strength else Laplacian(strength="auto")
+    method = Diffusion() if has_fixed_strength else AdaptiveGossip()
     if log.config.personalise is not False and can_personalise(log.config, method, draft.facts):
         log = log.set_without_record(personalise=True)
     elif has_fixed_strength:

@@ -97,7 +97,7 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
         return _AUTO if features > MAX_FEATURES else {"name": "empirical-bayes"}, reason
     is_large = is_classifier and parameters > MAX_MIXED_PARAMETERS and facts.data.longest * parameters > LARGE_WORK
     if is_common and is_large and can_learn_strength and not (config.test_set == "common" or is_directed):
-        return {"name": "laplacian", "strength": "auto"}, "on so many rows, gradient steps lose to learning alone"
+        return {"name": "adaptive-gossip"}, "on so many rows, gradient steps lose to learning alone"
     if is_common or config.private:
         return common_method, "one common model is the aim" if is_common else "only some layers are shared"
     # 'median-pull' takes short steps of a fixed length. They suit standardised rows, but not every task object.
@@ -122,7 +122,7 @@ def choose_method(draft: Draft) -> tuple[Spec, str]:
     if reason == _SAME_ROWS and is_classifier and allows_seals and features <= MAX_FEATURES:
         return {"name": "empirical-bayes"}, reason  # It seals its records, whereas gossip learns the common noise.
     if can_learn_strength and (reason or parameters > MAX_MIXED_PARAMETERS):
-        return {"name": "laplacian", "strength": "auto"}, reason or "the models are large"
+        return {"name": "adaptive-gossip"}, reason or "the models are large"
     if not reason and features <= MAX_FEATURES:
         return {"name": "empirical-bayes"}, "the tasks may differ"
     if not reason and can_seal:

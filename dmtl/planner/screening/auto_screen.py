@@ -27,7 +27,6 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
@@ -83,7 +82,7 @@ def is_personalising_preferred(config: Config, method: Method, tasks_differ: boo
     correlated features, whereas local fits do not. So is gossip that learns its strength, to which no median gives a
     guarantee. It would otherwise need a screen that holds out rows, which costs more than equal classifiers gain.
     """
-    if has_auto_strength(method) and config.test_set != "common":
+    if method._learns_strength and config.test_set != "common":
         return True
     return tasks_differ or (
         not _has_heterogeneous_rows(config) and (config.task or {}).get("name") in _REGRESSION_LOSSES
@@ -117,7 +116,7 @@ def list_candidates(
 
 def _choose_fixed_screen(config: Config, method: Method) -> Spec | None:
     """Return the screen that the settings determine by themselves, or None if candidates must be tried."""
-    if config.personalise and has_auto_strength(method):  # Its steps shrink, so a tie would soon dominate them.
+    if config.personalise and method._learns_strength:  # Its steps shrink, so a tie would soon dominate them.
         return {"name": "anchored-median", "tie": 0.0}
     if config.personalise:
         is_loose = find_builtin_method(method) == "laplacian"
@@ -154,7 +153,7 @@ def choose_pre_screens(
     has_known_scale = _is_classifier(config) and config.standardise != "none" and not tasks
     if is_median_of_equals and has_known_scale and not (config.personalise or config.test_set == "common"):
         is_noisy = Needs.CLIPPING in method.needs  # The noise of a private method may exceed any fixed radius.
-        is_suited = not (is_noisy or has_auto_strength(method) or method._declare_bound())
+        is_suited = not (is_noisy or method._learns_strength or method._declare_bound())
         if is_suited:
             bound_method = bind_screened(method, describe_graph(network._replace(byzantine={})))
             is_suited = find_payload(bound_method, network.topology) is Payload.MODELS
@@ -175,7 +174,7 @@ def _choose_mixing(config: Config, method: Method, network: Network, tasks: Sequ
     """
     loss = (config.task or {}).get("name")
     is_regression = getattr(tasks[0], "has_noise", False) if tasks else loss in _REGRESSION_LOSSES
-    if not (is_regression and config.personalise and has_auto_strength(method)):
+    if not (is_regression and config.personalise and method._learns_strength):
         return []
     degrees = [len(network.topology.sources(rank)) for rank in range(network.topology.size)]
     third = min(degrees) / 3

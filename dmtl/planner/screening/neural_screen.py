@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core._needs import Payload
 from dmtl.core.types import Method, Needs
 from dmtl.planner.checks.payload import find_payload, has_unknown_payload
@@ -82,7 +81,7 @@ def _has_one_linear_model(config: Config, method: Method, facts: RunFacts) -> bo
     topology = facts.network.topology
     has_leaves = any(len(topology.sources(rank)) == 1 for rank in range(topology.size))
     can_validate = (facts.network.changing or has_leaves) and facts.can_hold_out and config.test_set != "common"
-    has_own_rule = method._declare_bound() or has_auto_strength(method)
+    has_own_rule = method._declare_bound() or method._learns_strength
     return not (facts.tasks_differ or config.personalise or can_validate or has_own_rule)
 
 

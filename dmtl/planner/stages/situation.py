@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.core.task import Task
 from dmtl.core.types import Mat, Method
 from dmtl.data.collective import Collective
@@ -43,5 +42,5 @@ class RunFacts(NamedTuple):
         On a directed graph the method stays unbound unless it learns its strength, and later checks refuse it if
         necessary.
         """
-        stays_unbound = self.network.topology.directed and not has_auto_strength(method)
+        stays_unbound = self.network.topology.directed and not method._learns_strength
         return method if stays_unbound else method._bind_to_graph(self.info)

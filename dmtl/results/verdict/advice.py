@@ -72,12 +72,12 @@ def advise_on_growth(config: Mapping[str, Any], outnumbered: str = "") -> str:
 
 
 def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) -> str:
-    """Return the advice to let ``laplacian`` learn its strength, or an empty string if that does not apply."""
+    """Return the advice to try ``adaptive-gossip`` after ``laplacian``, or an empty string if that does not apply."""
     algorithm = config.get("algorithm", {})
-    if algorithm.get("name") != "laplacian" or algorithm.get("strength") == "auto" or not _can_learn_strength(config):
+    if algorithm.get("name") != "laplacian" or not _can_learn_strength(config):
         return ""
     options = " --screen auto" * lacks_screen + " without --tune" * bool(config.get("tune"))
-    return f"Try --algorithm laplacian:strength=auto{options}, which learns how much to take from the neighbours."
+    return f"Try --algorithm adaptive-gossip{options}, which learns how much to take from the neighbours."
 
 
 def advise_on_neural_network(config: Mapping[str, Any]) -> str:
@@ -108,7 +108,7 @@ def _name_tunable_setting(config: Mapping[str, Any]) -> str:
     if criterion not in ("", SETTLED, STEADY, SCORES) or "async" in config.get("transport", ""):
         return ""
     method = find_component("algorithm", name)
-    is_self_tuned = method.self_contained or algorithm.get("strength") == "auto"
+    is_self_tuned = method.self_contained or method._learns_strength
     if is_self_tuned or getattr(method, "_sharing", None) is Sharing.ROWS or is_screened_variant(algorithm):
         return ""
     if any(key in algorithm for key in getattr(method, "strengths", ("strength",))):
@@ -127,7 +127,7 @@ def _can_learn_relations(config: Mapping[str, Any]) -> bool:
 
 
 def _can_learn_strength(config: Mapping[str, Any]) -> bool:
-    """Return whether ``strength=auto`` is possible: the loss supports it, and the run is not streamed or private."""
+    """Return whether ``adaptive-gossip`` is possible: the loss supports it, and the run is not streamed or private."""
     from dmtl.planner.choices.strength import ADAPTIVE_LOSSES
 
     has_rows = not (config.get("stream") or config.get("private"))
@@ -160,8 +160,8 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
     if is_attacked and should_personalise:
         return f"{reason}Try --personalise."
     if is_attacked:  # 'auto' would meet only an adaptation of the user's attack, and not use their screen.
-        setting = ":strength=auto" * _can_learn_strength(config)
-        return f"{reason}Try --algorithm laplacian{setting}." if reason else ""
+        gossip = "adaptive-gossip" if _can_learn_strength(config) else "laplacian"
+        return f"{reason}Try --algorithm {gossip}." if reason else ""
     drops_features = method == "dsml" and algorithm.get("threshold") != 0
     remedy = "dsml:threshold=0, which keeps all features, or " * drops_features
     option = " or --personalise" if should_personalise else ""

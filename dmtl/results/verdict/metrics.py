@@ -278,12 +278,12 @@ def _describe_privacy(run: Run) -> str:
 def _is_minimising_loss(config: Mapping[str, Any]) -> bool:
     """Return whether the method of a run lowers the training loss.
 
-    One that plans its own rounds does not, as it takes a posterior mean. Nor does a screened variant, or 'laplacian'
-    with strength=auto, or 'dsml', which starts at a fitted model and then drops features.
+    One that plans its own rounds does not, as it takes a posterior mean. Nor does a screened variant, or
+    'adaptive-gossip', or 'dsml', which starts at a fitted model and then drops features.
     """
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
-    if name == "dsml" or (name == "laplacian" and config["algorithm"].get("strength") == "auto"):
+    if name in ("adaptive-gossip", "dsml"):
         return False
     is_builtin = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports no user code.
     method = find_component("algorithm", str(name)) if is_builtin else object

@@ -8,7 +8,6 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms import penalties
-from dmtl.algorithms.coupled.laplacian import has_auto_strength
 from dmtl.algorithms.penalties.intercepts import Free, exclude_intercepts
 from dmtl.algorithms.penalties.network import OnEdges
 from dmtl.algorithms.penalties.penalty import Linked, Penalty, sum_parts
@@ -77,8 +76,8 @@ class Objective:
             raise ConfigError(f"--{changing_options[0]} changes its objective")
         if plan.method._sharing is Sharing.SIGNED_MODELS:
             raise ConfigError("a screened penalty gives a posterior mean, and minimises no objective")
-        if has_auto_strength(plan.method):
-            raise ConfigError("strength=auto gives a posterior mean, and minimises no objective")
+        if plan.method._learns_strength:
+            raise ConfigError("'adaptive-gossip' gives a posterior mean, and minimises no objective")
         honest_ranks = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
         tasks = [node.task for node in plan.nodes(honest_ranks)]
         if not all(isinstance(task, LinearTask) and isinstance(task, Smooth) for task in tasks):

@@ -61,7 +61,7 @@ def plan_gossip(features, **settings):
 def test_screen_auto_personalises_embeddings(features):
     config = plan_gossip(features).config
     assert config.personalise
-    assert config.algorithm["strength"] == "auto"
+    assert config.algorithm["name"] == "adaptive-gossip"
 
 
 @pytest.mark.parametrize("max_entries", [1000, 10**6])

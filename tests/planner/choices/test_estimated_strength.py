@@ -122,7 +122,7 @@ def test_tuning_streams_and_neural_networks_keep_the_declared_strength(settings)
 
 def test_laplacian_learns_its_strength_unless_a_setting_needs_a_fixed_one():
     learning = plan("laplacian")
-    assert learning.method.strength == "auto"
+    assert learning.config.algorithm == {"name": "adaptive-gossip"}
     assert learning.screen.linear
     assert plan("laplacian:step_size=0.1").method.strength < 0.2
     assert plan("laplacian", task="least-squares:l2=0.01").method.strength < 0.2

@@ -47,7 +47,7 @@ def test_a_ridge_acts_or_is_named(settings, is_used):
 def test_only_a_stated_number_keeps_the_strength_fixed(task, is_learnt):
     planned = plan(dmtl.Config(**RUN, screen="auto", task=task))
     for run in (planned, plan(planned.config)):
-        assert (run.config.algorithm["strength"] == "auto") == is_learnt
+        assert (run.config.algorithm["name"] == "adaptive-gossip") == is_learnt
         assert not any("l2" in warning for warning in run.warnings)
 
 

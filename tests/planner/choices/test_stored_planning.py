@@ -86,7 +86,10 @@ def test_evaluations_do_not_remove_a_stopping_criterion():
 @pytest.mark.parametrize("change", [{"screen": "median"}, {"algorithm": "diffusion"}])
 def test_the_automatic_choice_is_forgotten_with_another_screen_or_method(change):
     stored = store(make_plan(algorithm="laplacian", screen="auto"))
-    assert dmtl.plan(parse_config(stored)).config.planning.auto_defence == ("laplacian", stored["screen"][-1]["name"])
+    assert dmtl.plan(parse_config(stored)).config.planning.auto_defence == (
+        "adaptive-gossip",
+        stored["screen"][-1]["name"],
+    )
     assert not dmtl.plan(parse_config(combine_settings(stored, change))).config.planning.auto_defence
 
 

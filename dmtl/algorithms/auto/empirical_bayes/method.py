@@ -49,7 +49,7 @@ from dmtl.algorithms.auto.empirical_bayes.votes import (
     clip_hyperparameters,
     mark_valid_votes,
 )
-from dmtl.algorithms.coupled._feature_scales import LOG_ODDS_OF_KEEPING
+from dmtl.algorithms.auto.feature_scales import LOG_ODDS_OF_KEEPING
 from dmtl.core._batched.groups import call_by_branch
 from dmtl.core._batched.values import each, number
 from dmtl.core._claim import CHECKED_PRIOR, Claim
@@ -157,7 +157,7 @@ class EmpiricalBayes(Algorithm[State]):
     features of its own by the evidence of its rows. Unsealed information, such as the result of the primal-dual method,
     which then runs only up to 128 features, can cost a rank part of the gain of the sealed records.
 
-    Classifiers with over 400 parameters and under 4,200 features run 'laplacian:strength=auto' behind a median instead
+    Classifiers with over 400 parameters and under 4,200 features run 'adaptive-gossip' behind a median instead
     of the primal-dual method. Its model counts as far as the mean of the sealed records explains the rank's rows, and
     only within a limited distance. That part needs an honest majority of neighbours; trust_majority=false omits it.
 

@@ -16,7 +16,7 @@ import numpy as np
 
 from dmtl.algorithms.auto.empirical_bayes.numbers import exp
 from dmtl.algorithms.auto.empirical_bayes.votes import Hyperparameters
-from dmtl.algorithms.coupled._feature_scales import (
+from dmtl.algorithms.auto.feature_scales import (
     MIN_LEVEL_VARIANCE,
     estimate_scales_from_centre,
     estimate_scales_from_spread,

@@ -16,6 +16,8 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms._relay.seal import Author, Seals
+from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
+from dmtl.algorithms.auto.adaptive_gossip.method import State as GossipState
 from dmtl.algorithms.auto.empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms.auto.empirical_bayes.method import (
     ROUNDS,
@@ -43,8 +45,6 @@ from dmtl.algorithms.auto.empirical_bayes.side_gossip import (
     is_large_classifier,
     step_behind_median,
 )
-from dmtl.algorithms.coupled._adaptive import AdaptiveGossip
-from dmtl.algorithms.coupled._adaptive import State as GossipState
 from dmtl.core._inference import Caution
 from dmtl.core._joint import GatherHashes
 from dmtl.core.likelihood import Likelihood

@@ -1,7 +1,7 @@
 """The gossip that large classifiers run beside the relay of sealed records.
 
 Records are regressions on the labels, and make poor classifiers if the classes are nearly separable. The gossip of
-``laplacian:strength=auto`` fits the true likelihood, but knows only one centre, and nothing protects its evidence. So
+``adaptive-gossip`` fits the true likelihood, but knows only one centre, and nothing protects its evidence. So
 the sealed records decide what share its model gets; see ``Judge.assess_common_mean``.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 import numpy as np
 
 from dmtl.algorithms._alone import MAX_FEATURES, MAX_MIXED_PARAMETERS
-from dmtl.algorithms.coupled._adaptive import AdaptiveGossip, State
+from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip, State
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mask, Task, Vec
 from dmtl.stats.linear.numerics import compute_median

@@ -102,7 +102,7 @@ class Auto(EmpiricalBayes):
     'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your own loops, and
     your own losses without a likelihood get 'median-pull'.
 
-    On a directed graph 'laplacian:strength=auto' takes the place of 'empirical-bayes', or 'diffusion' for counts, both
+    On a directed graph 'adaptive-gossip' takes the place of 'empirical-bayes', or 'diffusion' for counts, both
     with a screen and --personalise. These give no effects or intervals. Tasks that allow neither get 'median-pull'.
 
     With --stream, least squares, logistic and softmax get 'hedged-stream'.

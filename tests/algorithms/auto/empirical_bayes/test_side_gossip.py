@@ -4,13 +4,13 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
 from dmtl.algorithms.auto.empirical_bayes import side_gossip
 from dmtl.algorithms.auto.empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms.auto.empirical_bayes.records import HEADER_LENGTH
-from dmtl.algorithms.coupled._adaptive import AdaptiveGossip
 from dmtl.stats.mixed import scaled_classifier
 from dmtl.tasks import Logistic
-from tests.algorithms.coupled.test_adaptive import build_task
+from tests.algorithms.auto.adaptive_gossip.test_adaptive import build_task
 from tests.support import commands
 from tests.support.runs import check_equal, final
 

@@ -1,16 +1,17 @@
-"""``laplacian:strength=auto``: the scales of its features, the steps of its centre, and ranks that have settled."""
+"""``adaptive-gossip``: the scales of its features, the steps of its centre, and ranks that have settled."""
 
 import numpy as np
 import pytest
 
 import dmtl
 from dmtl.algorithms._alone import fit_alone
-from dmtl.algorithms.coupled import _adaptive, _posteriors
-from dmtl.algorithms.coupled._adaptive import AdaptiveGossip
-from dmtl.algorithms.coupled._feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
-from dmtl.algorithms.coupled._posteriors import make_posterior
+from dmtl.algorithms.auto.adaptive_gossip import method as adaptive
+from dmtl.algorithms.auto.adaptive_gossip import posteriors
+from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
+from dmtl.algorithms.auto.adaptive_gossip.posteriors import make_posterior
+from dmtl.algorithms.auto.feature_scales import estimate_scales_from_centre, estimate_scales_from_spread
 from dmtl.tasks import LeastSquares, Logistic, Softmax
-from tests.algorithms.coupled.test_adaptive import METHOD, SIX_NEIGHBOURS, build_task, draw_regressions
+from tests.algorithms.auto.adaptive_gossip.test_adaptive import METHOD, SIX_NEIGHBOURS, build_task, draw_regressions
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 
@@ -50,7 +51,7 @@ class FalseRelevance(dmtl.Attack):
 def test_classes_gain_by_the_scales_even_if_a_minority_aims_at_them(monkeypatch):
     runs = ({}, {"byzantine": [0, 6], "attack": FalseRelevance()})
     scaled = np.array([measure_log_loss(FEW_FEATURES, **options) for options in runs])
-    monkeypatch.setattr(_adaptive, "_RENEWALS", ())
+    monkeypatch.setattr(adaptive, "_RENEWALS", ())
     equal = np.array([measure_log_loss(FEW_FEATURES, **options) for options in runs])
     np.testing.assert_array_less(scaled, 0.9 * equal)
 
@@ -96,7 +97,7 @@ def test_faulty_links_leave_a_regression_the_gain_of_equal_scales(links, monkeyp
         return result.history["test_rmse"][-1].mean()
 
     error = measure_error()
-    monkeypatch.setattr(_adaptive, "_list_candidate_scales", lambda state, *_: state.scales[None])
+    monkeypatch.setattr(adaptive, "_list_candidate_scales", lambda state, *_: state.scales[None])
     assert error < 1.1 * measure_error()
 
 
@@ -163,10 +164,10 @@ def test_a_row_of_weight_three_counts_as_three_rows(classes, monkeypatch):
 
 def test_ranks_with_many_rows_skip_most_searches_and_reach_the_same_models(monkeypatch):
     tasks = draw_classes(np.array([[0, 1.0], [0, -0.5], [0, 0.2]]), 1000)
-    condition = _posteriors._OfClasses._condition
+    condition = posteriors._OfClasses._condition
     calls = []
-    monkeypatch.setattr(_posteriors._OfClasses, "_condition", lambda *given: calls.append(1) or condition(*given))
+    monkeypatch.setattr(posteriors._OfClasses, "_condition", lambda *given: calls.append(1) or condition(*given))
     models = gossip(tasks, 60)
     assert len(calls) < 12 * 60 / 3
-    monkeypatch.setattr(_adaptive, "_SETTLED_PERIOD", 1)
+    monkeypatch.setattr(adaptive, "_SETTLED_PERIOD", 1)
     np.testing.assert_allclose(models, gossip(tasks, 60), atol=0.01)  # A local slope has a standard error of 0.08.

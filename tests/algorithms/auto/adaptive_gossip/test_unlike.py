@@ -1,4 +1,4 @@
-"""A classifier with ``laplacian:strength=auto`` keeps its own model beside unlike neighbours, and only then."""
+"""A classifier with ``adaptive-gossip`` keeps its own model beside unlike neighbours, and only then."""
 
 import networkx as nx
 import numpy as np
@@ -6,10 +6,11 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._alone import fit_baseline_models
-from dmtl.algorithms.coupled import _adaptive, _unlike
-from dmtl.algorithms.coupled._unlike import are_neighbours_unlike
+from dmtl.algorithms.auto.adaptive_gossip import method as adaptive
+from dmtl.algorithms.auto.adaptive_gossip import unlike
+from dmtl.algorithms.auto.adaptive_gossip.unlike import are_neighbours_unlike
 from dmtl.tasks import Logistic, Softmax
-from tests.algorithms.coupled.test_adaptive import METHOD, build_task, make_nodes
+from tests.algorithms.auto.adaptive_gossip.test_adaptive import METHOD, build_task, make_nodes
 from tests.support.node_batches import compare
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
@@ -42,7 +43,7 @@ def test_left_out_scores_are_those_of_ridges_that_are_fitted_without_each_row():
     features = rng.normal(size=(9, 4))
     labels = rng.normal(size=(9, 3))
     labels -= labels.mean(axis=0)
-    for row, scores in enumerate(_unlike._predict_left_out(features, labels)):
+    for row, scores in enumerate(unlike._predict_left_out(features, labels)):
         x, y = np.delete(features, row, 0), np.delete(labels, row, 0)
         centred = x - x.mean(axis=0)
         slopes = np.linalg.solve(centred.T @ centred + np.eye(4), centred.T @ y)
@@ -58,7 +59,7 @@ def test_one_unlike_site_changes_no_bit_of_the_others(monkeypatch):
     tasks = [draw_task(rank, shift=rank == 0) for rank in range(6)]
     result = run(tasks)
     assert list_unlike_ranks(result) == [0]
-    monkeypatch.setattr(_unlike, "are_neighbours_unlike", lambda *_: False)
+    monkeypatch.setattr(unlike, "are_neighbours_unlike", lambda *_: False)
     np.testing.assert_array_equal(result.models[1:], run(tasks).models[1:])
 
 
@@ -115,12 +116,12 @@ def test_two_neighbours_may_predict_worse_than_six():
 
 
 def test_a_trained_model_from_which_all_start_is_not_judged():
-    method = _adaptive.AdaptiveGossip()
+    method = adaptive.AdaptiveGossip()
     task = draw_task(0)
     (start,) = fit_baseline_models([draw_task(1, shift=1)])
     messages = np.tile(start, (6, 2, 1))
     states = (method.init(x0, task, None) for x0 in (0 * start, start))
-    assert [_adaptive._check_likeness(state, messages, np.ones(6, bool), task) for state in states] == [True, False]
+    assert [adaptive._check_likeness(state, messages, np.ones(6, bool), task) for state in states] == [True, False]
 
 
 def test_rows_in_groups_are_not_judged(monkeypatch):

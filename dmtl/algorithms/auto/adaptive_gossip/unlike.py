@@ -1,4 +1,4 @@
-"""The check by which a classifier with ``laplacian:strength=auto`` finds that its neighbours learn another task.
+"""The check by which a classifier with ``adaptive-gossip`` finds that its neighbours learn another task.
 
 The neighbours send a rank's own moves back. A later centre therefore fits the rank's rows even if no other task is
 like it, and the evidence takes that echo for agreement. It cannot be subtracted, because the neighbours undo an unknown
@@ -43,7 +43,7 @@ def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     rows = cast(Observations, cast(Likelihood, task)._get_observations(keeps_sparse=True))
     sample = np.flatnonzero(rows.weights)[:: ceil(len(rows.y) / _MAX_ROWS) or 1]
     scores_per_row = task.dim // rows.x.shape[1]
-    features = to_dense(rows.x[sample], "strength=auto")
+    features = to_dense(rows.x[sample], "'adaptive-gossip'")
     features, first_copies = np.unique(features, axis=0, return_index=True)  # A copy would predict a left-out row.
     sample = sample[first_copies]
     classes, counts = np.unique(rows.y[sample], return_counts=True)

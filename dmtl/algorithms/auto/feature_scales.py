@@ -1,4 +1,4 @@
-"""The relative prior standard deviations of the slopes in ``strength=auto`` and ``empirical-bayes``, called scales.
+"""The slopes' relative prior standard deviations in ``adaptive-gossip`` and ``empirical-bayes``, called scales.
 
 Their mean square is 1, so they only divide the voted variance among the features. Both estimates let a feature stand
 out only beyond chance, and leave every feature a share with which the rows can still move its slopes.

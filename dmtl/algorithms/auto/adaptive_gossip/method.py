@@ -1,38 +1,19 @@
-"""The rounds of ``laplacian:strength=auto``: gossip in which the ranks learn how much their tasks differ.
-
-Each task deviates from a centre by a normal amount, with one variance for its slopes and one for its level. The ranks
-learn the centre and both variances together, as in the EM algorithm for a hierarchical model. The level is the score of
-the task's mean row. ``_posteriors`` computes the posterior from a rank's own rows. A rank sends a proposal for the
-centre, and a vote, which is its estimate of the logarithms of both variances.
-
-The features share the variance of the slopes by their scales, which each rank renews twice from what it has received.
-Classification takes them from the screened centre. Regression has an exact evidence, by which it chooses among those
-scales, equal ones, and those of the proposals' spread.
-
-The result of a rank is the average of all its models so far, each weighted by its evidence, and the first of them is
-the model that it learns alone. So a long run keeps what its early rounds have gained. The evidence of a classifier
-overrates a centre that echoes its rows, so it keeps its own model if its neighbours are unlike it; see ``_unlike``. An
-attacker who knows the rows can forge evidence, so all this is no guarantee.
-"""
+"""The rounds of ``adaptive-gossip``. The docstring of the package has its model and its update."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from copy import copy
+from dataclasses import dataclass
+from functools import cached_property
 from math import ceil, exp, log
 from operator import call, getitem
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import Any, ClassVar, NamedTuple, Self, cast
 
 import numpy as np
 
 from dmtl.algorithms._alone import LARGE_WORK, LocalFits, fit_alone, fit_alone_with_cache
-from dmtl.algorithms.coupled._couplings import apply_edge_weights
-from dmtl.algorithms.coupled._feature_scales import (
-    LOG_ODDS_OF_KEEPING,
-    estimate_scales_from_centre,
-    estimate_scales_from_spread,
-)
-from dmtl.algorithms.coupled._posteriors import (
+from dmtl.algorithms.auto.adaptive_gossip.posteriors import (
     FIRST_VOTE,
     MAX_BATCHED_FEATURES,
     SHARING_TASKS,
@@ -41,11 +22,17 @@ from dmtl.algorithms.coupled._posteriors import (
     count_features,
     make_posterior,
 )
+from dmtl.algorithms.auto.feature_scales import (
+    LOG_ODDS_OF_KEEPING,
+    estimate_scales_from_centre,
+    estimate_scales_from_spread,
+)
+from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core._batched.groups import call_by_branch
 from dmtl.core._batched.ragged import apply_by_length, select_entries
 from dmtl.core._batched.values import collect_objects, each, either, number
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 from dmtl.stats.linear.numerics import compute_median
 
 _TIME_SCALE = 20
@@ -93,16 +80,55 @@ class State(NamedTuple):
     """Whether the rank keeps the model that it learns alone, because its neighbours learn another task."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class AdaptiveGossip(Algorithm[State]):
-    """Each rank takes its posterior mean around the screened centre, and votes on the variances of that prior."""
+    r"""Gossip in which the ranks learn how much their tasks differ; works with every screen, and needs no settings.
 
-    local_fits: LocalFits = field(default_factory=dict, compare=False, repr=False)
-    """A cache of the models that the tasks learn alone. The last step and the baseline share it."""
-    posteriors: dict[int, OwnPosterior] = field(default_factory=dict, init=False, compare=False, repr=False)
-    """A cache of each task's last posterior. It is not part of the state, because the state is written to files."""
+    Model: x_k = c + v_k, with v_k ~ N(0, a S); the task's level, which is the score of its mean row, has a variance of
+    its own. The ranks learn the centre c and both variances together, and minimise no fixed objective.
 
+    Update: a run takes 60 rounds, also on a directed graph. In round t a rank
+    1. screens the proposals, which gives a centre c, and takes its own contribution out of it;
+    2. takes the median of their votes on two variances, those of a task's slopes and of its level around c;
+    3. computes its posterior mean x under that prior, and votes for the variances that its own rows suggest;
+    4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
+    After 6 and 12 rounds, features with large slopes in c get more of the variance. For least squares the evidence
+    decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
+    A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. A classifier
+    keeps the latter if the first proposals predict its rows far worse than its other rows do. That is no
+    guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
+
+    For 'least-squares', 'logistic' and 'softmax' with up to 4,200 features; their l2 has no effect. It takes neither
+    --stream nor --private. 'laplacian' runs this method if its strength is auto, or is left open.
+
+    Message: the proposal and a vector with two votes, f = 2.
+    Ours.
+    """
+
+    needs: ClassVar[Needs] = Needs.LIKELIHOOD
+    _default_rounds: ClassVar[int] = 60
+    _learns_strength: ClassVar[bool] = True
     _screens_only_models: ClassVar[bool] = True
+
+    @cached_property
+    def local_fits(self) -> LocalFits:
+        """A cache of the models that the tasks learn alone. The last step and the baseline share it."""
+        return {}
+
+    @cached_property
+    def posteriors(self) -> dict[int, OwnPosterior]:
+        """A cache of each task's last posterior. It is not part of the state, because the state is written to files."""
+        return {}
+
+    def _bind_to_graph(self, info: Any) -> Self:
+        """Return a copy with empty caches, so that a user's object keeps nothing of a run."""
+        return self.share_fits({})
+
+    def share_fits(self, local_fits: LocalFits) -> Self:
+        """Return a copy that has these ``local_fits``, and no posteriors."""
+        method = copy(self)
+        vars(method).update(local_fits=local_fits, posteriors={})
+        return method
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of a model that is followed by two votes."""
@@ -237,7 +263,7 @@ def _check_likeness(state: State, messages: Block, is_valid: Mask, task: Task) -
     """Return the new ``is_unlike`` of a classifier. The first update decides, if the ranks propose local models."""
     if state.updates or not is_valid.any() or not np.array_equal(state.proposal, state.x):
         return state.is_unlike
-    from dmtl.algorithms.coupled._unlike import are_neighbours_unlike  # Regressions need not load it.
+    from dmtl.algorithms.auto.adaptive_gossip.unlike import are_neighbours_unlike  # Regressions need not load it.
 
     return are_neighbours_unlike(task, messages[is_valid, 0])
 

@@ -5,7 +5,7 @@ their span, so only new scales need a new decomposition, and a round is linear i
 
 A *vote* is a rank's estimate of two log variances. The first is the variance which the deviation of all slopes adds to
 the score of a standardised row, and the second is the variance of the level. The agreed vote is the centre of a prior
-on both. The features share the slopes' variance by their *scales*; see ``_feature_scales``.
+on both. The features share the slopes' variance by their *scales*; see ``auto.feature_scales``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import NamedTuple, Self, cast
 import numpy as np
 
 from dmtl.algorithms._alone import MAX_MIXED_PARAMETERS, RIDGE_CHOICE_GAIN, LocalFit
-from dmtl.algorithms.coupled._feature_scales import MIN_LEVEL_VARIANCE
+from dmtl.algorithms.auto.feature_scales import MIN_LEVEL_VARIANCE
 from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
@@ -100,7 +100,7 @@ class OwnPosterior(ABC):
         self._weights = rows.weights / rows.weights.mean() if task.has_noise else rows.weights
         self._has_level = bool(task.intercepts)
         self._features = count_features(task)
-        table = to_dense(rows.x, "strength=auto")[:, : self._features]
+        table = to_dense(rows.x, "'adaptive-gossip'")[:, : self._features]
         self._centred_rows = CentredRows(table, self._weights, self._has_level)
         self._mean_row = self._centred_rows.mean
         self._level = self._has_level * float(self._weights @ rows.y) / len(table)
@@ -268,7 +268,7 @@ class _OfClasses(OwnPosterior):
         rows = self._rows
         classes = self.task.dim // rows.x.shape[1]
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
-        table = to_dense(rows.x, "strength=auto")[:, : self._features]
+        table = to_dense(rows.x, "'adaptive-gossip'")[:, : self._features]
         coordinates = (table - self._mean_row) @ (self._axes * self.scales).T
         self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
         if len(table) * self.task.dim > _MANY_PRODUCTS:

@@ -1,4 +1,6 @@
-"""``laplacian:strength=auto``: its posteriors against dense oracles, and what its rounds gain and withstand."""
+"""``adaptive-gossip``: its posteriors against dense oracles, and what its rounds gain and withstand."""
+
+import tomllib
 
 import networkx as nx
 import numpy as np
@@ -8,16 +10,19 @@ from scipy.special import logsumexp, softmax
 
 import dmtl
 from dmtl.algorithms._alone import fit_alone, fit_baseline_models
-from dmtl.algorithms.coupled import _posteriors
-from dmtl.algorithms.coupled._adaptive import AdaptiveGossip
-from dmtl.algorithms.coupled._posteriors import make_posterior
+from dmtl.algorithms.auto.adaptive_gossip import posteriors
+from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
+from dmtl.algorithms.auto.adaptive_gossip.posteriors import make_posterior
 from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core.node import Node
 from dmtl.data import Dataset
+from dmtl.formats.migration import migrate_settings
+from dmtl.formats.table import FORMER_GOSSIP
 from dmtl.screens.average import Average
+from dmtl.settings.config import hash_config, parse_config, to_toml
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support import commands
 from tests.support.node_batches import compare, linear_tasks
@@ -25,7 +30,7 @@ from tests.support.runs import check_equal, final
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 
-METHOD = "laplacian:strength=auto"
+METHOD = "adaptive-gossip"
 SIX_NEIGHBOURS = nx.circulant_graph(12, [1, 2, 3])
 
 
@@ -70,11 +75,11 @@ def test_the_posterior_of_numbers_is_that_of_the_dense_formulas(rows, features, 
     to_model = np.eye(task.dim)
     if bias:  # The level deviates independently of the slopes, and the intercept follows from both.
         to_model[-1, :-1] = -table.mean(axis=0)
-    slope_prior = _posteriors._compute_grid_prior(_posteriors._SLOPE_GRID, vote[0])
-    level_prior = _posteriors._compute_grid_prior(_posteriors._LEVEL_GRID, vote[1])
+    slope_prior = posteriors._compute_grid_prior(posteriors._SLOPE_GRID, vote[0])
+    level_prior = posteriors._compute_grid_prior(posteriors._LEVEL_GRID, vote[1])
     log_weights, means = [], []
-    for slope_variance, slope_weight in zip(np.exp(_posteriors._SLOPE_GRID), slope_prior, strict=True):
-        for level_variance, level_weight in zip(np.exp(_posteriors._LEVEL_GRID), level_prior, strict=True):
+    for slope_variance, slope_weight in zip(np.exp(posteriors._SLOPE_GRID), slope_prior, strict=True):
+        for level_variance, level_weight in zip(np.exp(posteriors._LEVEL_GRID), level_prior, strict=True):
             prior = to_model * np.append(scales**2 * slope_variance / features, [level_variance] * bias)
             gain = prior @ to_model.T @ design.T
             covariance = np.eye(rows) + design @ gain
@@ -90,8 +95,8 @@ def test_the_posterior_of_numbers_is_that_of_the_dense_formulas(rows, features, 
 @pytest.mark.parametrize("classes", [2, 4])
 @pytest.mark.parametrize("most_rotated", [0, 200])
 def test_the_searches_of_classes_reach_the_posterior_mode(classes, most_rotated, monkeypatch):
-    monkeypatch.setattr(_posteriors, "_MAX_ROTATED_AXES", most_rotated)
-    monkeypatch.setattr(_posteriors, "_FACTORS", np.ones(3))
+    monkeypatch.setattr(posteriors, "_MAX_ROTATED_AXES", most_rotated)
+    monkeypatch.setattr(posteriors, "_FACTORS", np.ones(3))
     rng = np.random.default_rng(2)
     table = rng.normal(size=(20, 5))
     labels = np.arange(20) % classes
@@ -116,8 +121,8 @@ def test_the_evidence_of_two_classes_is_near_the_integral():
     labels = (table[:, 0] + np.random.default_rng(3).logistic(size=30) > 0).astype(int)
     task = build_task(Logistic(bias=False), table, labels, 2)
     slopes = np.linspace(-20, 20, 8001)
-    variances = _posteriors._FACTORS[:, None]
-    log_priors = _posteriors._LOG_FACTOR_PRIOR[:, None] - (slopes**2 / variances + np.log(2 * np.pi * variances)) / 2
+    variances = posteriors._FACTORS[:, None]
+    log_priors = posteriors._LOG_FACTOR_PRIOR[:, None] - (slopes**2 / variances + np.log(2 * np.pi * variances)) / 2
     integral = logsumexp(log_priors - [task.misfit(slope[None]) for slope in slopes]) + np.log(slopes[1] - slopes[0])
 
     posterior = make_posterior(task, *fit_alone([task]))
@@ -297,7 +302,8 @@ def plan(**settings):
     ids=str,
 )
 def test_the_automatic_screen_takes_it_only_where_the_strength_is_open(settings, strength):
-    assert plan(**{"screen": "auto"} | settings).config.algorithm["strength"] == strength
+    method = plan(**{"screen": "auto"} | settings).config.algorithm
+    assert method == {"name": METHOD} if strength == "auto" else method["strength"] == strength
 
 
 @pytest.mark.parametrize(
@@ -335,6 +341,37 @@ def test_another_loss_keeps_a_fixed_strength_and_says_so():
     planned = plan(**settings, algorithm="laplacian:strength=auto")
     assert planned.config.algorithm["strength"] == 1
     assert any("strength=1 in place of auto" in warning for warning in planned.warnings)
+    with pytest.raises(dmtl.CompatibilityError, match="'adaptive-gossip' needs one of the losses"):
+        plan(**settings, algorithm=METHOD)
+
+
+def test_every_way_to_select_it_gives_its_name_and_its_bits():
+    settings = {"data": "synthetic:rows=20,features=3", "ranks": 4, "rounds": 8, "screen": "median", "baseline": False}
+    method = AdaptiveGossip()
+    expected = dmtl.simulate("complete", algorithm=method, **settings).models
+    assert not vars(method)
+    for spec in (METHOD, "gossip", "laplacian", "laplacian:strength=auto", Laplacian("auto")):
+        assert plan(algorithm=spec).config.algorithm == {"name": METHOD}
+        np.testing.assert_array_equal(dmtl.simulate("complete", algorithm=spec, **settings).models, expected)
+
+
+def test_a_subclass_of_laplacian_never_loses_its_step():
+    class Idle(Laplacian):
+        def step(self, state, *_):
+            return state
+
+    assert type(plan(algorithm=Idle()).method) is Idle
+    with pytest.raises(dmtl.CompatibilityError, match="would ignore its own 'step'"):
+        plan(algorithm=Idle("auto"))
+
+
+def test_a_stored_run_of_the_former_name_keeps_its_defence_and_its_digest():
+    config = plan(screen="auto").config
+    stored = tomllib.loads(to_toml(config)) | {"format": 21, "algorithm": dict(FORMER_GOSSIP)}
+    stored["planning"]["auto_defence"][0] = "laplacian"
+    resumed = dmtl.plan(parse_config(migrate_settings(stored))).config
+    assert (resumed.algorithm, resumed.planning.auto_defence) == (config.algorithm, config.planning.auto_defence)
+    assert hash_config(resumed) == hash_config(parse_config(stored))
 
 
 def test_tuning_gives_way_and_no_guarantee_is_stated_without_the_last_step():
@@ -411,9 +448,9 @@ def test_batches_of_unequal_tasks_and_degrees_have_the_bits_of_single_nodes(rows
 
 
 def test_regressions_with_unequal_rows_are_conditioned_together(monkeypatch):
-    condition = _posteriors._OfNumbers._condition
+    condition = posteriors._OfNumbers._condition
     calls = []
-    monkeypatch.setattr(_posteriors._OfNumbers, "_condition", lambda *given: calls.append(1) or condition(*given))
+    monkeypatch.setattr(posteriors._OfNumbers, "_condition", lambda *given: calls.append(1) or condition(*given))
     tasks = linear_tasks(30, rows=lambda rank: 2 + rank, p=20)
     dmtl.simulate("barabasi-albert", tasks, METHOD, screen="median", rounds=20, every=20)
     assert 20 <= len(calls) < 2 * 30  # Single nodes need 30 calls each.
