@@ -21,7 +21,8 @@ DATA = "synthetic:rows=20,features=6"
 NETWORK = "mlp:hidden=3,batch=5"
 GRADIENTS_PER_STEP = {"apfl": 2, "ditto": 2, "fedem": 3, "fedspd": 2}
 """These train several models."""
-SOLVERS = """auto central-fista central-ista central-pnopt central-sparsa clustered collaborative dadmm dgsp dinuzzo
+SOLVERS = """adaptive-gossip auto central-fista central-ista
+    central-pnopt central-sparsa clustered collaborative dadmm dgsp dinuzzo
     dmtrl dnsp dsml empirical-bayes frank-wolfe joint-sparse laplacian mean-regularised mixed-model mocha pdmm pmtl
     hedged-stream relationship rmtfl robust-mtl shared-subspace trace-norm"""
 """The only methods whose steps may go uncounted."""
