@@ -74,6 +74,35 @@ def test_ranks_that_began_alike_keep_their_bits_although_they_learn_other_classe
     np.testing.assert_array_equal(dmtl.spawn(lambda: train("common"), 4), dmtl.spawn(lambda: train("own"), 4))
 
 
+def average_head_on_common_body(widths, **options):
+    """Return the weight matrices of each rank before and after an average. The body has three."""
+
+    def train():
+        with dmtl.join(topology="complete") as peer:
+            torch.manual_seed(0)
+            model = torch.nn.Sequential(*(torch.nn.Linear(20, 20) for _ in range(3)))
+            model[0].weight.data += 0.01 * peer.rank
+            torch.manual_seed(1 + peer.rank)
+            model.extend(torch.nn.Linear(20, width) for width in widths)
+            before = [layer.weight.detach().numpy().copy() for layer in model]
+            return before, [layer.weight.detach().numpy() for layer in peer.average(model)]
+
+    return zip(*dmtl.spawn(train, ranks=5, **options), strict=True)
+
+
+@pytest.mark.parametrize("screen", ["average", "median"])
+@pytest.mark.parametrize("outputs", [1, 10])
+def test_a_new_head_keeps_the_size_of_a_draw_and_its_common_body_is_averaged(outputs, screen):
+    before, after = average_head_on_common_body([20, outputs], screen=screen)
+    np.testing.assert_allclose(after[4][0], before[2][0], atol=1e-6)
+    assert np.linalg.norm(after[4][3]) == pytest.approx(np.linalg.norm(before[0][3]), rel=0.06)
+
+
+def test_a_head_of_one_layer_is_averaged():
+    before, after = average_head_on_common_body([10])
+    np.testing.assert_allclose(after[4][3], np.mean([layers[3] for layers in before], axis=0), atol=1e-6)
+
+
 def test_behind_a_screen_the_common_start_is_that_of_no_rank():
     results = average_once(range(5), screen="median")
     draws = [flatten(make_model(seed)) for seed in range(5)]

@@ -9,10 +9,14 @@ do not. A rank sends the hash of its samples before them, so a neighbour cannot 
 With the plain average, a rank that is unrelated to most neighbours takes the weights of one rank. Behind a screen that
 rank might be Byzantine, so no weights travel. A rank to which no neighbour is related instead sorts the entries of each
 matrix into a random order that all ranks know. That gives all nearly the same new draw, which no rank can choose.
+
+A new head on a common body gets the same start, and the body is averaged. A head of a single layer is averaged too: its
+output is linear in its weights, so the mean keeps what all ranks have learnt.
 """
 
 from __future__ import annotations
 
+from collections.abc import Container
 from hashlib import sha256
 from math import prod, sqrt
 from typing import Any
@@ -58,21 +62,41 @@ class NewLayers:
             return False
         counts = self._count_related_neighbours(edges, ranks)
         unrelated_names = [name for name, count in counts.items() if count < (len(ranks) / 2 if is_plain else 1)]
-        is_unrelated = 2 * len(unrelated_names) > len(counts) and 2 * len(ranks) > len(edges.headers)
+        is_heard_by_most = 2 * len(ranks) > len(edges.headers)
+        is_unrelated = 2 * len(unrelated_names) > len(counts) and is_heard_by_most
         if is_unrelated and len(counts) == 1:  # A single layer may have begun at zero, and have learnt other classes.
             is_unrelated = _is_like_a_draw(self._matrices[unrelated_names[0]])
+        if not is_unrelated and not (is_heard_by_most and self._is_new_head(unrelated_names)):
+            unrelated_names = []
         if is_plain:
-            priority = channel.view.rank + (2**32 if is_unrelated else 0)
+            priority = channel.view.rank + (2**32 if unrelated_names else 0)
             tree = SpanningTree(wire, ranks, edges.handshake.hops, priority)
-            for offset, length in split_into_chunks(self._model.size):
-                chunk = tree.broadcast(self._model.read(np.empty(length, self._model.dtype), offset))
-                if is_unrelated or not self._have_trained:
-                    self._model.write(chunk, offset)
-        elif is_unrelated:
+            takes_all = is_unrelated or not self._have_trained
+            self._take_weights(tree, dict(self._model.signature) if takes_all else unrelated_names)
+        else:
             for name in unrelated_names:
                 values = np.sort(self._matrices[name].to_vector())
                 self._matrices[name].write(np.random.default_rng(hash_key(name)).permutation(values))
         return True
+
+    def _is_new_head(self, unrelated_names: list[str]) -> bool:
+        """Return whether the unrelated matrices of a related model seem to be several newly drawn layers."""
+        matrix_count = sum(len(shape) > 1 for _, shape in self._model.signature)
+        has_small_matrix = matrix_count > len(self._matrices)  # Such as an output layer, which is too small to compare.
+        is_deep = len(unrelated_names) + has_small_matrix > 1
+        return is_deep and any(_is_like_a_draw(self._matrices[name]) for name in unrelated_names)
+
+    def _take_weights(self, tree: SpanningTree, names: Container[str]) -> None:
+        """Pass on the weights of the tree's root, and give them to the named tensors."""
+        model = self._model
+        ends = np.cumsum([prod(shape) for _, shape in model.signature])
+        is_taken = np.array([name in names for name, _ in model.signature])
+        for offset, length in split_into_chunks(model.size):
+            own_chunk = model.read(np.empty(length, model.dtype), offset)
+            root_chunk = tree.broadcast(own_chunk.copy())
+            if is_taken.any():
+                lengths = np.diff(ends.clip(offset, offset + length), prepend=offset)
+                model.write(np.where(is_taken.repeat(lengths), root_chunk, own_chunk), offset)
 
     def _count_related_neighbours(self, edges: ActiveEdges, ranks: list[int]) -> dict[str, int]:
         """Return the number of neighbours that are related in each matrix that is not constant."""
