@@ -254,7 +254,7 @@ def _execute_plan(plan: Plan, backend: Backend, quiet: bool, resume: str, is_for
     if isinstance(backend, MpiBackend) or not isinstance(
         backend, Connected
     ):  # Sites share no disk to find a free folder on.
-        plan = assign_new_folder(plan, backend.gather)
+        plan = assign_new_folder(plan, backend.gather, backend.first)
     files = RunFiles(plan, Path(resume) if resume else None, is_forced=is_forced)
     console = Console(plan, backend, quiet)
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)

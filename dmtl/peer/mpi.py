@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
+from time import time_ns
 from typing import Any
 
 from dmtl.core.errors import DivergedError
@@ -63,9 +64,9 @@ class MpiPeerBackend:
         if self.rank == 0 and self.size > 1 and not has_thread_count and count_cores() > 1:
             log_inferences([_THREADS_NOTE])
         self.neighbours, self.plain_links = find_neighbours(settings, self.size, self.rank)
-        timestamp = self._backend.gather([int(datetime.now().timestamp())])[0][0]
+        microseconds = self._backend.gather([time_ns() // 1000])[0][0]
         if not settings.get("out"):
-            settings["out"] = make_folder_name(datetime.fromtimestamp(timestamp))
+            settings["out"] = make_folder_name(datetime.fromtimestamp(microseconds / 1e6))
         self.settings = settings
         self.folder = str(settings["out"])
         self._loop = loops[self.rank] = loop

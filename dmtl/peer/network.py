@@ -57,5 +57,5 @@ def make_absence_error(rank: int) -> ConfigError:
 
 
 def make_folder_name(time: datetime) -> str:
-    """Return the default run folder for a run that begins at this time."""
-    return f"runs/{Path(sys.argv[0]).stem or 'loop'}-{time:%Y%m%d-%H%M%S}"
+    """Return the default run folder for a run that begins at this time. Runs may begin in the same second."""
+    return f"runs/{Path(sys.argv[0]).stem or 'loop'}-{time:%Y%m%d-%H%M%S-%f}"

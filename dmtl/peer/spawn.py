@@ -158,15 +158,11 @@ class _Network:
         self._finish_run()
         self._loops = [loops[thread.rank] for thread in self.threads]
         settings = self.threads[0].settings
-        now = datetime.now()
         for thread in self.threads:
             if thread.settings != settings:
                 raise ConfigError(f"ranks 0 and {thread.rank} join with different settings. Give all the same.")
-        # The folder name includes microseconds, because a process may call ``spawn`` several times in a second.
-        run_plan = plan(
-            parse_config({**settings, "out": settings.get("out") or f"{make_folder_name(now)}-{now:%f}"}),
-            len(self.threads),
-        )
+        folder = settings.get("out") or make_folder_name(datetime.now())
+        run_plan = plan(parse_config({**settings, "out": folder}), len(self.threads))
         self.nodes = [run_plan.node(thread.rank) for thread in self.threads]
         backend = Local([LoggingNode(node, loops[rank]) for rank, node in enumerate(self.nodes)])
         writes_files = settings.get("out") or any(loops[thread.rank].metrics for thread in self.threads)
