@@ -86,7 +86,7 @@ def make_stepping_loop(name: str, kind: str, steps: int, seed: int) -> Callable[
                 if name == "clipped before":
                     nn.utils.clip_grad_norm_(model.parameters(), 1.0)
                 if kind == "gradient":
-                    peer.average([parameter.grad for parameter in model.parameters()], kind="gradient")
+                    peer.average({"model": [parameter.grad for parameter in model.parameters()]}, kind="gradient")
                 if name == "clipped after":
                     nn.utils.clip_grad_norm_(model.parameters(), 1.0)
                 optimiser.step()

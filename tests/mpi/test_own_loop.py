@@ -61,12 +61,12 @@ def descend_by_gradients():
     with dmtl.join(topology="ring", screen="auto", link="drop=0.2") as peer:
         model, goal = np.zeros(50), np.random.default_rng(peer.rank).standard_normal(50)
         for step in range(10 + peer.rank):
-            gradient = model - goal
+            gradient = {"w": model - goal}
             if step % 2:
                 peer.begin(gradient, 1 + peer.rank, kind="gradient")
-                model -= 0.1 * peer.finish(gradient)
+                model -= 0.1 * peer.finish(gradient)["w"]
             else:
-                model -= 0.1 * peer.average(gradient, 1 + peer.rank, kind="gradient")
+                model -= 0.1 * peer.average(gradient, 1 + peer.rank, kind="gradient")["w"]
     return model.tobytes()
 
 

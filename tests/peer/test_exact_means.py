@@ -59,14 +59,15 @@ def fit_two_models(wrap=lambda name, gradient: gradient):
     return first, -second
 
 
-def test_two_gradients_of_one_shape_are_both_learnt_on_a_ring():
-    models = dmtl.spawn(fit_two_models, ranks=6, topology="ring")
+@pytest.mark.parametrize("topology", ["ring", "complete"])
+def test_two_gradients_of_one_shape_are_both_learnt_on_plain_links(topology):
+    models = dmtl.spawn(fit_two_models, ranks=6, topology=topology)
     np.testing.assert_allclose(models, [[VALUES[:6].mean(0)] * 2] * 6, atol=1e-9)
 
 
 @pytest.mark.parametrize("options", [{"screen": "median"}, {"link": "drop=0.2"}], ids=str)
 def test_elsewhere_they_need_names(options):
-    with pytest.raises(dmtl.ConfigError, match="Give each model its own key"):
+    with pytest.raises(dmtl.ConfigError, match="gradient without a name"):
         dmtl.spawn(fit_two_models, ranks=6, topology="ring", **options)
     models = dmtl.spawn(lambda: fit_two_models(lambda name, array: {name: array}), ranks=6, topology="ring", **options)
     assert np.abs(models).max() < np.abs(VALUES).max()
@@ -95,32 +96,41 @@ def test_spawn_says_which_settings_belong_to_join():
         dmtl.spawn(average_once, method="auto")
 
 
-def test_a_site_that_starts_at_its_optimum_follows_the_others_behind_the_automatic_screen():
+def approach_targets(targets, kind=None, **options):
     def train():
         model = np.zeros(1)
         with dmtl.join(topology="complete", screen="auto") as peer:
-            for _ in range(30):
-                model -= 0.5 * (model - peer.rank)
-                peer.average(model)
+            for _ in range(40):
+                model -= 0.5 * (model - targets[peer.rank])
+                peer.average(model, kind=kind)
         return model.item()
 
-    assert dmtl.spawn(train, ranks=3) == pytest.approx([1, 1, 1], abs=0.25)
+    return np.array(dmtl.spawn(train, ranks=len(targets), **options))
 
 
-def test_the_refusal_has_a_way_out_for_one_model_whose_gradient_comes_from_two_lines():
-    def train(wrap):
-        model = np.zeros(3)
-        with dmtl.join(topology="complete", screen="median") as peer:
-            for _ in range(20):
-                peer.average(wrap(gradient := model - VALUES[0]), kind="gradient")
-                model -= 0.5 * gradient
-                peer.average(wrap(gradient := model - VALUES[0]), kind="gradient")
-                model -= 0.5 * gradient
-        return model
+@pytest.mark.parametrize("unit", [1e-3, 1, 1e3, 1e9])
+def test_a_site_that_starts_at_its_optimum_follows_the_others_behind_the_automatic_screen(unit):
+    assert approach_targets(unit * np.arange(3)) / unit == pytest.approx([1, 1, 1], abs=0.25)
 
-    with pytest.raises(dmtl.ConfigError, match="A single model needs the same key in each call"):
-        dmtl.spawn(lambda: train(lambda gradient: gradient), ranks=3)
-    np.testing.assert_allclose(dmtl.spawn(lambda: train(lambda gradient: {"w": gradient}), ranks=3), [VALUES[0]] * 3)
+
+@pytest.mark.parametrize(("byzantine", "link"), [([2, 3, 4], None), ([3], "drop=0.7")], ids=str)
+def test_false_norms_do_not_set_the_scale_that_such_a_site_borrows(byzantine, link):
+    options = {"byzantine": byzantine, "attack": "constant:value=1e9", "link": link}
+    assert abs(approach_targets([0, 1000, 1000, 1000, 1000], "model", **options)[0]) < 3000
+
+
+def test_a_silent_neighbour_does_not_leave_such_a_site_behind():
+    assert approach_targets([0, 1000, 1000, 1000], byzantine=[3], attack="silent")[0] > 400
+
+
+@pytest.mark.parametrize("call", ["average", "begin"])
+def test_behind_a_screen_the_first_gradient_without_a_name_is_refused(call):
+    def train():
+        with dmtl.join(screen="median") as peer:
+            getattr(peer, call)([np.ones(3)], kind="gradient")
+
+    with pytest.raises(dmtl.ConfigError, match="Give each model a key"):
+        dmtl.spawn(train, ranks=3)
 
 
 ASYNCHRONOUS_START = """

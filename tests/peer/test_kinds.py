@@ -135,9 +135,10 @@ def test_a_gradient_that_is_not_finite_stays_and_counts_as_zero(overlapped, scre
         with dmtl.join() as peer:
             for step in range(3):
                 gradient = np.array(overflow if (step, peer.rank) == (1, 2) else [1.0 + step, peer.rank])
+                named = {"w": gradient}
                 if overlapped:
-                    peer.begin(gradient, kind="gradient")
-                results.append(peer.finish(gradient) if overlapped else peer.average(gradient, kind="gradient"))
+                    peer.begin(named, kind="gradient")
+                results.append((peer.finish(named) if overlapped else peer.average(named, kind="gradient"))["w"])
         return results, None
 
     results, expected = (spawn_models(partial(train, value), screen=screen) for value in ([np.inf, 5.0], [0.0, 0.0]))
@@ -320,12 +321,3 @@ def test_two_models_that_share_a_state_get_one_warning(options, has_keys, count)
                 peer.average({key: models[key]} if has_keys else models[key])
 
     assert record_warnings(train).count("a key of its own") == count
-
-
-def test_gradients_that_come_tensor_by_tensor_get_that_warning_too():
-    def train():
-        with dmtl.join() as peer:
-            for length in [4, 4, 2] * 2:
-                peer.average(np.ones(length), kind="gradient")
-
-    assert record_warnings(train, screen="median").count("together in one list") == 1

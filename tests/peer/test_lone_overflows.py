@@ -17,7 +17,8 @@ def descend(has_overflow, steps=lambda rank: 70, **options):
         with dmtl.join() as peer:
             model = np.zeros(2)
             for step in range(steps(peer.rank)):
-                gradient = peer.average(model - (np.nan if has_overflow(peer.rank, step) else 1), kind="gradient")
+                gradient = model - (np.nan if has_overflow(peer.rank, step) else 1)
+                peer.average({"w": gradient}, kind="gradient")
                 model -= 0.5 * np.nan_to_num(gradient)
         return model
 
@@ -90,7 +91,8 @@ from mpi4py import MPI
 with dmtl.join(out=sys.argv[1], topology="complete", transport="async", compress=sys.argv[3] or None) as peer:
     model = np.zeros(2)
     for step in range(100):
-        gradient = peer.average(model - (np.nan if str(peer.rank) in sys.argv[2] else 1), kind="gradient")
+        gradient = model - (np.nan if str(peer.rank) in sys.argv[2] else 1)
+        peer.average({"w": gradient}, kind="gradient")
         model -= 0.25 * np.nan_to_num(gradient)
         MPI.COMM_WORLD.Barrier()
 print(f"error {abs(model - 1).max():.1f}")
@@ -116,7 +118,7 @@ RUINED = """
 import sys, time, numpy as np, dmtl
 with dmtl.join(out=sys.argv[1] + "/run") as peer:
     for step in range(3):
-        peer.average(np.full(2, np.nan if peer.rank in (0, 3) else 1.0), kind="gradient")
+        peer.average({"w": np.full(2, np.nan if peer.rank in (0, 3) else 1.0)}, kind="gradient")
 time.sleep(0 if peer.rank in (0, 3) else 3)
 unclosed_file = open(f"{sys.argv[1]}/{peer.rank}.txt", "w")
 unclosed_file.write("saved")

@@ -160,9 +160,8 @@ def test_each_network_resumes_its_own_sum_whichever_comes_first():
 def test_lists_of_gradients_of_two_networks_are_exact_or_refused():
     models = spawn_pairs("list", range(6))
     np.testing.assert_array_equal(models, [models[0]] * 5)
-    assert not spawn_and_record(partial(train_pair, "list", range(0, 12, 2)), link="drop=0.1")[1]
-    with pytest.raises(dmtl.ConfigError, match="Give each model its own key"):
-        spawn_and_record(partial(train_pair, "list", range(6)), link="drop=0.1")
+    with pytest.raises(dmtl.ConfigError, match="gradient without a name"):
+        spawn_and_record(partial(train_pair, "list", range(1)), link="drop=0.1")
 
 
 def test_memory_does_not_grow_when_layers_are_skipped_or_frozen():
