@@ -5,6 +5,7 @@
 # make test-release run the further cases that CI leaves out; TESTS=tests/peer runs those of one folder
 # make test-slow run the slow tests, which a scheduled job runs
 # make test-all  run all four
+# make test-gpu  run the tests that need a GPU, with PyTorch; the other targets skip them without one
 # make accuracy  rewrite the table of errors that the longer tests hold; ROWS=gossip rewrites some rows
 # make durations measure the tests, and renew the list of the longer ones; only for a release
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
@@ -25,7 +26,7 @@ TIERS := not long and not release and not slow
 QUICK_TESTS := tests/core tests/settings tests/planner tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup quick test test-long test-release test-slow test-all accuracy durations test-mpis matrix check format docs dist release bench benchmarks clean
+.PHONY: help setup quick test test-long test-release test-slow test-all test-gpu accuracy durations test-mpis matrix check format docs dist release bench benchmarks clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -53,6 +54,10 @@ test-slow: setup
 	$(BIN)/python -m pytest -m "slow and mpi"
 
 test-all: test test-long test-release test-slow
+
+test-gpu: setup
+	$(BIN)/python -c 'import torch; print(torch.cuda.get_device_name())'
+	$(BIN)/python -m pytest -m gpu tests/devices
 
 accuracy: setup
 	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.support.accuracy $(ROWS)

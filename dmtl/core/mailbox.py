@@ -30,6 +30,7 @@ from dmtl.core._batched.functions import get_node_rows
 from dmtl.core._batched.ragged import Layout, Ragged, find_layout
 from dmtl.core._batched.values import Indices, PerNode, count_nodes, select_nodes, unbatch_nodes
 from dmtl.core.arrays import find_unique
+from dmtl.core.device.array import OnDevice
 from dmtl.core.types import Block, Inbox, Mask, Mat, Outbox, Vec, View
 
 # The marker by item size. It is a quiet NaN, because some processors alter a signalling one when they copy it.
@@ -74,10 +75,18 @@ def compute_weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tup
 
     The squared norm is cheap, and saves searching all rows for NaN. A long result is written into ``out``, if given.
     """
+    if isinstance(rows, OnDevice):
+        value = weights @ rows
+        return value, value.dot(value)
     if rows.shape[1] >= _LONG or (out is not None and rows.size > _SMALL):
         return _sum_in_chunks(weights, rows, np.empty(rows.shape[1], rows.dtype) if out is None else out)
     value = weights.dot(rows) if rows.size <= _SMALL else np.matmul(weights, rows)
     return value, value.dot(value)
+
+
+def sum_weighted_rows(weights: Vec, rows: Mat, out: Vec | None = None) -> Vec:
+    """Return the sum of ``compute_weighted_sum`` without its norm, for which the host would wait for a device."""
+    return weights @ rows if isinstance(rows, OnDevice) else compute_weighted_sum(weights, rows, out)[0]
 
 
 def _sum_in_chunks(weights: Vec, rows: Mat, value: Vec) -> tuple[Vec, float]:
@@ -157,6 +166,8 @@ class Mailbox:
 
 def make_inbox(block: Block, age: NDArray[np.int64]) -> Inbox:
     """Wrap ``block`` (1 + k, f, d), whose first row is the local message, in a read-only inbox."""
+    if isinstance(block, OnDevice):
+        return DeviceInbox(block, age)
     if type(block) is not np.ndarray and count_nodes(block):
         return _make_batched_inbox(block, age)
     read_only_block = block.view()
@@ -223,6 +234,34 @@ class _BatchedInbox(Inbox, PerNode):
         return [
             make_inbox(*block_and_age) for block_and_age in unbatch_nodes((Ragged(block, layout), self.age), indices)
         ]
+
+
+class DeviceInbox(Inbox):
+    """An inbox over a ``block`` (1 + k, f, d) on a device, which checks its messages at most once.
+
+    The mask ``is_within_cap`` (k,) saves that check, and its wait for the device, if the caller has made it.
+    """
+
+    _is_within_cap: Mask | None
+
+    def __new__(cls, block: Any, age: NDArray[np.int64], is_within_cap: Mask | None = None) -> DeviceInbox:
+        """Create the inbox."""
+        rows = tuple([OnDevice(vectors) for vectors in block.tensor.unbind(1)])
+        inbox = tuple.__new__(cls, (block[1:], age, rows, block.reshape(len(block), -1), MAX_NORM[block.itemsize]))
+        inbox._is_within_cap = is_within_cap
+        return inbox
+
+    @property
+    def valid(self) -> Mask:
+        """A mask (k,) of the messages that arrived, are finite and are within the cap."""
+        if self._is_within_cap is None:
+            messages = self.flat[1:]
+            self._is_within_cap = np.vecdot(messages, messages) <= self.cap**2
+        return self._is_within_cap & (self.age >= 0)
+
+    @classmethod
+    def _make(cls, fields: Any) -> Any:  # type: ignore[override]
+        return Inbox._make(fields)  # ``_replace`` calls this.
 
 
 def lend_array(array: Block) -> Block:
@@ -324,6 +363,10 @@ def apply_delays(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -
 
 def expand_outbox(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Block:
     """Expand an outbox into one read-only message for each target, of shape (k_out, f, d), as an attack needs it."""
+    if isinstance(outbox.edges, OnDevice):
+        return outbox.edges
+    if outbox.edges is None and outbox.common and isinstance(outbox.common[0], OnDevice):
+        return np.broadcast_to(np.stack(outbox.common).astype(dtype, copy=False), (targets, *shape))
     if outbox.edges is not None:
         block = outbox.edges.view()
     else:

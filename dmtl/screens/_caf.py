@@ -37,6 +37,8 @@ class CAF(Budgeted):
     f: int = 1
     """number of Byzantine neighbours to withstand"""
 
+    runs_on_device = True
+
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         m, f = len(weights), self.feasible(len(weights) - 1)
         return 1 + sqrt(2 * f / (m - 2 * f)) + 2 * sqrt(f * (m - f)) / (m - 2 * f)

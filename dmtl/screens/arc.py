@@ -34,6 +34,7 @@ class ARC(PreScreen):
     """number of Byzantine neighbours to withstand"""
 
     _keeps_range = True
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("arc", "f", self.f, 0, "the number of Byzantine neighbours")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dmtl.core._donation import get_output_buffer
-from dmtl.core.mailbox import compute_weighted_sum
+from dmtl.core.mailbox import sum_weighted_rows
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens.common.distances import sum_neighbour_weights
 
@@ -38,6 +38,7 @@ class Average(Screen):
 
     linear = True
     by_coordinate = True
+    runs_on_device = True
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
         return None if byzantine else Bound(sum_neighbour_weights(weights))
@@ -46,4 +47,4 @@ class Average(Screen):
         return graph.averaging()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return Mixed(compute_weighted_sum(weights, rows, get_output_buffer(rows))[0], _make_full_trust(len(rows) - 1))
+        return Mixed(sum_weighted_rows(weights, rows, get_output_buffer(rows)), _make_full_trust(len(rows) - 1))

@@ -35,6 +35,7 @@ class Bucketing(PreScreen):
     merges = True
 
     _keeps_range = True
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("bucketing", "s", self.s, 1, "the number of neighbours per bucket")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import reduce
 from math import sqrt
 from typing import Any
 
@@ -10,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._donation import get_output_buffer
+from dmtl.core.device.array import make_empty
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens.common.budget import Budgeted
@@ -45,6 +47,7 @@ class Bulyan(Budgeted):
 
     factor = 4
     extra = 2
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         m, f = len(weights), self.feasible(len(weights) - 1)
@@ -95,8 +98,8 @@ def _average_around_median(rows: Mat, selected_indices: list[int], kept_count: i
     """
     theta, d = len(selected_indices), rows.shape[1]
     buffer, kept_columns = get_output_buffer(rows), np.zeros(theta)
-    value = np.empty(d, rows.dtype) if buffer is None else buffer
-    for tile in split_columns(d):
+    value = make_empty(d, rows) if buffer is None else buffer
+    for tile in split_columns(rows):
         values = rows[selected_indices, tile]
         statistics = compute_order_statistics(values, 0, theta)
         median = (statistics[(theta - 1) // 2] + statistics[theta // 2]) * 0.5
@@ -104,7 +107,7 @@ def _average_around_median(rows: Mat, selected_indices: list[int], kept_count: i
             np.maximum(median - low, high - median)
             for low, high in zip(statistics, statistics[kept_count - 1 :], strict=False)
         ]
-        cutoff = np.minimum.reduce(window_radii)
+        cutoff = reduce(np.minimum, window_radii)
         # The tolerance covers the rounding error that a shift of all rows would cause.
         tolerance = 8 * np.finfo(rows.dtype).eps * (np.abs(median) + cutoff)
         values -= median

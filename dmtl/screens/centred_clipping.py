@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.core._donation import get_donated_view
 from dmtl.core.checks import check_at_least
-from dmtl.core.mailbox import compute_weighted_sum
+from dmtl.core.mailbox import sum_weighted_rows
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens.common.distances import compute_clip_shares, compute_distances_from, split_columns
@@ -52,6 +52,7 @@ class CentredClipping(Screen):
 
     units = MappingProxyType({"tau": "length"})
     example = MappingProxyType({"tau": 0.7})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("centred-clipping", "tau", self.tau, 0, "a distance")
@@ -80,11 +81,9 @@ class CentredClipping(Screen):
                 effective_weights = weights * share
                 centre_weight = np.sum(weights - effective_weights).astype(rows.dtype)
                 if get_donated_view(rows) is None:
-                    centre = (
-                        compute_weighted_sum(effective_weights.astype(rows.dtype), rows)[0] + centre_weight * centre
-                    )
+                    centre = sum_weighted_rows(effective_weights.astype(rows.dtype), rows) + centre_weight * centre
                     continue
-                for tile in split_columns(len(centre)):  # The previous state is donated too, so it may be overwritten.
+                for tile in split_columns(rows):  # The previous state is donated too, so it may be overwritten.
                     memory.value[tile] = (
                         effective_weights.astype(rows.dtype) @ rows[:, tile] + centre_weight * centre[tile]
                     )

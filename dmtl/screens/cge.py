@@ -43,6 +43,7 @@ class CGE(Budgeted):
 
     letter = "b"
     measures_from_zero = True
+    runs_on_device = True
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
         """Return None, because vectors are dropped for their norm and not for differing from the others."""

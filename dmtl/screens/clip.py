@@ -30,6 +30,7 @@ class Clip(PreScreen):
     example = MappingProxyType({"tau": 0.7})
 
     _keeps_range = True
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("clip", "tau", self.tau, 0, "a distance")

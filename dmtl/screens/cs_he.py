@@ -49,6 +49,7 @@ class CSHe(Budgeted):
     letter = "b"
     factor = 1
     extra = 1
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return compute_clipping_bound(weights, byzantine, compute_budget_weight(weights[1:], self.b))

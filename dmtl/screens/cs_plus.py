@@ -46,6 +46,7 @@ class CSPlus(Budgeted):
 
     letter = "b"
     extra = 1
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return sum_neighbour_weights(weights)

@@ -36,6 +36,8 @@ class FABA(Budgeted):
     f: int = 1
     """number of Byzantine neighbours to withstand"""
 
+    runs_on_device = True
+
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return compute_removal_bound(len(weights), self.feasible(len(weights) - 1))
 

@@ -33,6 +33,7 @@ class Gate(PreScreen):
     """limit, in median distances"""
 
     _keeps_range = True
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         if not 1 <= self.factor < np.inf:

@@ -42,6 +42,8 @@ class GeometricMedian(Screen):
     steps: int = 32
     """Weiszfeld steps"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         if not 0 < self.nu < np.inf:
             raise ConfigError(f"'geometric-median' has nu={self.nu}. nu is a share of a distance, above 0: say 1e-3.")

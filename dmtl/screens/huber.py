@@ -39,6 +39,7 @@ class Huber(Screen):
 
     units = MappingProxyType({"tau": "length"})
     example = MappingProxyType({"tau": 0.7})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("huber", "tau", self.tau, 0, "a distance")

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._donation import get_output_buffer
-from dmtl.core.mailbox import compute_weighted_sum
+from dmtl.core.mailbox import sum_weighted_rows
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens.common.budget import Budgeted
@@ -40,13 +40,15 @@ class IOS(Budgeted):
     f: int = 1
     """number of Byzantine neighbours to withstand"""
 
+    runs_on_device = True
+
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return compute_removal_bound(len(weights), self.feasible(len(weights) - 1))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         f = self.feasible(len(rows) - 1)
         if f == 0:
-            return Mixed(compute_weighted_sum(weights, rows, get_output_buffer(rows))[0], np.ones(len(rows) - 1))
+            return Mixed(sum_weighted_rows(weights, rows, get_output_buffer(rows)), np.ones(len(rows) - 1))
         capped_weights = _cap_weights(weights)
         share = remove_outliers(compute_squared_distances(rows), capped_weights, f, first=1)
         effective_weights = capped_weights * share

@@ -37,6 +37,7 @@ class Krum(Budgeted):
     """number of Byzantine neighbours to withstand"""
 
     extra = 2
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return 1 + compute_krum_ratio(len(weights), self.feasible(len(weights) - 1))

@@ -40,6 +40,8 @@ class MDA(Budgeted):
     f: int = 1
     """number of Byzantine neighbours to withstand, at most 12"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         Budgeted.__post_init__(self)
         if self.f > MAX_BUDGET:

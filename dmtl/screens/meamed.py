@@ -32,6 +32,7 @@ class Meamed(Budgeted):
     """number of Byzantine neighbours to withstand"""
 
     by_coordinate = True
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return 3 * sqrt(d)

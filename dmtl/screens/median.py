@@ -29,6 +29,7 @@ class Median(Screen):
 
     by_coordinate = True
     _keeps_range = True
+    runs_on_device = True
 
     def capacity(self, neighbours: int) -> int:
         """Return half the number of neighbours, rounded down."""

@@ -34,6 +34,7 @@ class MultiKrum(Budgeted):
     """number of vectors that are averaged; left out: m - f, all but f"""
 
     extra = 2
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         Budgeted.__post_init__(self)

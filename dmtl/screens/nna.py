@@ -37,6 +37,7 @@ class NNA(Budgeted):
     letter = "b"
     factor = 1
     extra = 1
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return 1.0

@@ -35,6 +35,7 @@ class NNM(PreScreen):
     """number of Byzantine neighbours to withstand"""
 
     example = MappingProxyType({"f": 1})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("nnm", "f", self.f, 0, "the number of Byzantine neighbours")

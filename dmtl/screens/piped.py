@@ -17,6 +17,8 @@ import numpy as np
 from dmtl.core._batched.values import is_true_on_any_node
 from dmtl.core._donation import get_donated_view
 from dmtl.core._screen_result import call_screen, check_finite, is_built_in
+from dmtl.core.device.array import OnDevice
+from dmtl.core.device.passes import find_equal_rows
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
 from dmtl.screens.common.distances import split_columns
@@ -37,6 +39,8 @@ class Piped(Screen):
     """The pre-screens, in the order in which they transform the rows."""
     screen: Screen
     """The screen that aggregates the transformed rows."""
+
+    runs_on_device = True
 
     @property
     def needs_held_out(self) -> bool:
@@ -69,6 +73,9 @@ class Piped(Screen):
     @property
     def _selects_neighbours(self) -> bool:
         return self.screen._selects_neighbours
+
+    def _list_parts(self) -> tuple[Any, ...]:
+        return (*self.pre, self.screen)
 
     def least_neighbours(self) -> int:
         """Return the smallest number of neighbours that leaves every stage enough rows."""
@@ -206,7 +213,7 @@ class Piped(Screen):
 
 def _mark_local_copies(rows: Mat) -> Mask:
     """Return a mask (k,) of the neighbours whose rows equal the local one."""
-    column_slices = list(split_columns(rows.shape[1]))
+    column_slices = list(split_columns(rows))
     return np.array(
         [all(np.array_equal(row[tile], rows[0, tile]) for tile in column_slices) for row in rows[1:]], np.bool_
     )
@@ -215,6 +222,9 @@ def _mark_local_copies(rows: Mat) -> Mask:
 def _find_replaced(input_rows: Mat, output_rows: Mat) -> Mask:
     """Return a mask (k,) of the neighbours whose rows a pre-screen has replaced by the local vector."""
     local_row = output_rows[0]
+    if isinstance(local_row, OnDevice):
+        is_local, was_local = find_equal_rows((output_rows[1:], input_rows[1:]), local_row)
+        return is_local & ~was_local
     is_replaced: Mask = output_rows[1:, 0] == local_row[0]  # One column rules out almost all other rows.
     for row in is_true_on_any_node(is_replaced).nonzero()[0]:
         is_replaced[row] = (output_rows[1 + row] == local_row).all() & (input_rows[1 + row] != local_row).any()

@@ -44,6 +44,7 @@ class RTC(Budgeted):
     letter = "b"
     factor = 1
     extra = 1
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return sum_neighbour_weights(weights)

@@ -59,6 +59,7 @@ class SelfCentredClipping(Budgeted):
     factor = 1
     extra = 1
     units = MappingProxyType({"tau": "length"})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         Budgeted.__post_init__(self)

@@ -46,6 +46,8 @@ class SMEA(Budgeted):
     f: int = 1
     """number of Byzantine neighbours to withstand, at most 8"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         Budgeted.__post_init__(self)
         if _estimate_work(2 * self.f + 1, self.f) > MAX_WORK:

@@ -42,6 +42,7 @@ class TrimmedMean(Budgeted):
     example = MappingProxyType({"b": 1})
     by_coordinate = True
     _keeps_range = True
+    runs_on_device = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return sqrt(d)

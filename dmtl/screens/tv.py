@@ -42,6 +42,7 @@ class TV(Screen):
     units = MappingProxyType({"lam": "coordinate"})
     example = MappingProxyType({"lam": 0.35})
     by_coordinate = True
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_non_negative("tv", "lam", self.lam, "a force")
@@ -56,12 +57,12 @@ class TV(Screen):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         max_difference, value = rows.dtype.type(2 * self.lam), rows[0].copy()
         full_norms, clipped_norms = np.zeros(len(rows) - 1), np.zeros(len(rows) - 1)
-        for tile in split_columns(rows.shape[1]):
+        for tile in split_columns(rows):
             differences = rows[1:, tile] - rows[0, tile]
             full_norms += np.abs(differences).sum(axis=1, dtype=np.float64)
             np.clip(differences, -max_difference, max_difference, out=differences)
             clipped_norms += np.abs(differences).sum(axis=1, dtype=np.float64)
-            value[tile] += weights[1:].dot(differences)
+            value[tile] += np.dot(weights[1:], differences)
         is_clipped, share = clipped_norms < full_norms, np.ones(len(full_norms))
         share[is_clipped] = clipped_norms[is_clipped] / full_norms[is_clipped]
         return Mixed(value, share, (), make_status_codes(share, Status.FAR))

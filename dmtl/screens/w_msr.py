@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dmtl.core.device.array import make_empty
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens.common.budget import Budgeted
@@ -42,6 +43,7 @@ class WMSR(Budgeted):
     extra = 1
     by_coordinate = True
     _keeps_range = True
+    runs_on_device = True
 
     def capacity(self, neighbours: int) -> int:
         """Return f, or the number of neighbours if that is smaller. With too few neighbours the local value stays."""
@@ -57,8 +59,8 @@ class WMSR(Budgeted):
         k, d = len(rows) - 1, rows.shape[1]
         if k <= self.f:
             return _keep_local_vector(rows)
-        value, tally = np.empty(d, rows.dtype), Tally(rows)
-        scratch = np.empty((3, compute_tile_width(rows)), rows.dtype)
+        value, tally = make_empty(d, rows), Tally(rows)
+        scratch = make_empty((3, compute_tile_width(rows)), rows)
         for tile, (low, high) in iterate_order_statistics(rows, (self.f, k - 1 - self.f), first=1):
             local_tile, total = rows[0, tile], value[tile]
             lowest, highest, difference = scratch[:, : len(local_tile)]

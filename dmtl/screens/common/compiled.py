@@ -52,6 +52,8 @@ def _import_numba() -> Any:
 
 def can_compile(rows: Mat) -> bool:
     """Return whether numba is usable and ``rows`` are 2 to 17 contiguous float vectors of length at least ``LONG``."""
+    if type(rows) is not np.ndarray:
+        return False
     if rows.shape[1] < LONG or not 2 <= len(rows) <= _MAX_ROWS or rows.dtype not in (np.float32, np.float64):
         return False
     return rows.strides[1] == rows.itemsize and _import_numba() is not None

@@ -6,7 +6,7 @@ share is the fraction, from 0 to 1, of its weight or of its difference x_j - x t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable
 from math import sqrt
 from typing import Any
 
@@ -15,7 +15,9 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import choose_array, is_true_on_any_node, number
 from dmtl.core._donation import get_output_buffer, make_writable, take_row
-from dmtl.core.mailbox import compute_weighted_sum
+from dmtl.core.device.array import OnDevice
+from dmtl.core.device.passes import sum_squared_differences
+from dmtl.core.mailbox import sum_weighted_rows
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens.common import compiled
@@ -30,8 +32,11 @@ _TIE_TOLERANCE = 1e-9
 """The relative tolerance within which distances or weights count as equal, so that rounding cannot break a tie."""
 
 
-def split_columns(d: int) -> Iterator[slice]:
-    """Return slices that split ``d`` columns into tiles that fit in the cache."""
+def split_columns(rows: Mat) -> Iterable[slice]:
+    """Return slices that split the columns of ``rows`` (m, d) into tiles, which on the host fit in the cache."""
+    if isinstance(rows, OnDevice):
+        return rows.list_tiles()
+    d = rows.shape[1]
     return (slice(start, min(start + TILE, d)) for start in range(0, d, TILE))
 
 
@@ -69,6 +74,8 @@ def compute_distances_from(rows: Mat, centre: Vec) -> NDArray[np.float64]:
 
 def _compute_squared_norms(rows: Mat, centre: Vec, dtype: np.dtype[Any], scale: float) -> NDArray[np.float64]:
     """Return the squared norms (m,) of ``scale * (rows - centre)``, subtracted in ``dtype`` and summed in float64."""
+    if isinstance(rows, OnDevice):
+        return sum_squared_differences(rows, centre, scale)
     if scale == 1.0 and dtype == rows.dtype == centre.dtype and compiled.can_compile_sums(rows):
         return compiled.sum_squared_differences(rows, centre)
     total = np.zeros(len(rows), like=rows)
@@ -167,7 +174,7 @@ def clip_rows(rows: Mat, distance: NDArray[np.float64], tau: float) -> Mat:
     """Return the rows (1 + k, d) projected onto the ball of radius ``tau`` around the local vector."""
     share, projections = compute_clip_shares(distance, tau), make_writable(rows)
     for row in np.flatnonzero(is_true_on_any_node(share < 1)):
-        for tile in split_columns(rows.shape[1]):
+        for tile in split_columns(rows):
             local_tile = rows[0, tile]
             projection = local_tile + share[row].astype(rows.dtype) * (rows[1 + row, tile] - local_tile)
             projections[1 + row, tile] = choose_array(share[row] < 1, projection, rows[1 + row, tile])
@@ -194,7 +201,7 @@ def combine_rows(rows: Mat, factors: Vec, share: NDArray[np.float64]) -> Mixed:
     has_any_share = share.any()
     if is_true_on_any_node(has_any_share):
         value = choose_array(
-            has_any_share, compute_weighted_sum(factors.astype(rows.dtype), rows, get_output_buffer(rows))[0], rows[0]
+            has_any_share, sum_weighted_rows(factors.astype(rows.dtype), rows, get_output_buffer(rows)), rows[0]
         )
     else:
         value = take_row(rows)

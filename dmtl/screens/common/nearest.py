@@ -10,6 +10,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core.device.array import make_empty
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens.common.ordering import Tally, compute_tile_width, iterate_order_statistics
@@ -46,7 +47,7 @@ def average_nearest_values(rows: Mat, f: int, around_median: bool) -> Mixed:
     m, width = len(rows), compute_tile_width(rows)
     kept_count, tolerance = m - f, (m + 4) * float(np.finfo(rows.dtype).eps)
     value, tally = np.empty_like(rows[0]), Tally(rows)
-    scratch, is_untied = np.empty((7, width), rows.dtype), np.empty(width, np.bool_)
+    scratch, is_untied = make_empty((7, width), rows), make_empty(width, rows, np.bool_)
     median_positions = ((m - 1) // 2, m // 2) if around_median else ()
     positions = (f, kept_count - 1, *range(f), *range(kept_count, m), *median_positions)
     for columns, (low, high, *statistics, total) in iterate_order_statistics(rows, positions, range(f, kept_count)):

@@ -14,6 +14,8 @@ from numpy.typing import NDArray
 from dmtl.core._batched.functions import sort_first_axis
 from dmtl.core._batched.values import Batched
 from dmtl.core._sorting_networks import build_program
+from dmtl.core.device.array import OnDevice, make_empty
+from dmtl.core.device.passes import average_order_statistics, order_columns
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens.common import compiled
@@ -32,6 +34,8 @@ _MIN_TILE_COLUMNS = 8192
 
 def compute_tile_width(rows: Mat) -> int:
     """Return the width, at least 1, of the widest of the nearly equal tiles into which ``rows`` (m, d) is split."""
+    if isinstance(rows, OnDevice):
+        return rows.list_tiles()[0].stop
     m, d = len(rows), rows.shape[1]
     max_width = max(_TILE_BYTES // (m * rows.itemsize), _MIN_TILE_COLUMNS)
     tile_count = max(-(-d // max_width), 1)
@@ -50,6 +54,8 @@ def iterate_order_statistics(
     """
     width = compute_tile_width(rows)
     column_slices = (slice(start, min(start + width, rows.shape[1])) for start in range(0, rows.shape[1], width))
+    if isinstance(rows, OnDevice):
+        return ((tile, order_columns(rows[:, tile], first, positions, summed_positions)) for tile in column_slices)
     # The choice depends on the shape and never on the tile, because the two algorithms add in different orders.
     if 2 <= len(rows) - first <= _MAX_NETWORK_ROWS and rows.shape[1] >= _MIN_COLUMNS_PER_ROW * len(rows):
         return _order_by_network(rows, positions, summed_positions, first, column_slices)
@@ -91,6 +97,9 @@ def average_middle_values(rows: Mat, low: int, high: int, trimmed: bool) -> Mixe
     the mean of the local value and of the neighbours' order statistics from ``low`` to ``high``. The trust in a
     neighbour is the share of columns in which its value lies between these two order statistics.
     """
+    if isinstance(rows, OnDevice):
+        value, trust = average_order_statistics(rows, low, high, trimmed)
+        return Mixed(value, trust, (), make_status_codes(trust, Status.EXTREME))
     first, summed_positions = (1, range(low, high + 1)) if trimmed else (0, range(0))
     if compiled.can_compile(rows) and len(rows) - first >= 2:
         compiled_result = compiled.average_order_statistics(
@@ -135,7 +144,7 @@ def _average_short_rows(rows: Any, low: int, high: int, trimmed: bool) -> Mixed:
 
 def compute_order_statistics(rows: Mat, low: int, high: int) -> list[Vec]:
     """Return the order statistics low .. high - 1 of each column of ``rows`` (m, d), as new vectors (d,)."""
-    statistics = np.empty((high - low, rows.shape[1]), rows.dtype, like=rows)
+    statistics = make_empty((high - low, rows.shape[1]), rows)
     for tile, tile_statistics in iterate_order_statistics(rows, tuple(range(low, high))):
         for statistic, values in zip(statistics, tile_statistics, strict=True):
             statistic[tile] = values
@@ -152,8 +161,8 @@ class Tally:
         width = compute_tile_width(rows)
         self._columns = max(rows.shape[1], 1)
         self._counts: NDArray[np.float64] = np.zeros(len(rows) - 1, like=rows)
-        self._masks: NDArray[np.bool_] = np.empty((2, len(rows) - 1, width), np.bool_, like=rows)
-        self._spare: Vec = np.empty(width, rows.dtype, like=rows)
+        self._masks: NDArray[np.bool_] = make_empty((2, len(rows) - 1, width), rows, np.bool_)
+        self._spare: Vec = make_empty(width, rows)
 
     def count_between(self, tile: Mat, low: Vec, high: Vec) -> NDArray[np.bool_]:
         """Count the entries of ``tile`` (k, t) in [``low``, ``high``], and return their mask.
@@ -179,9 +188,8 @@ class Tally:
     def _count_kept(self, is_kept: NDArray[np.bool_]) -> NDArray[np.bool_]:
         """Add the true entries of each row of the mask (k, t) to that neighbour's count, and return the mask."""
         # Numpy counts ten times as fast without an axis, so long rows are counted singly and short ones in one call.
-        self._counts += (
-            [np.count_nonzero(row) for row in is_kept] if is_kept.shape[1] > _MAX_SHORT_COLUMNS else is_kept.sum(axis=1)
-        )
+        counts_singly = is_kept.shape[1] > _MAX_SHORT_COLUMNS and not isinstance(is_kept, OnDevice)
+        self._counts += [np.count_nonzero(row) for row in is_kept] if counts_singly else is_kept.sum(axis=1)
         return is_kept
 
     def build_output(self, value: Vec, status: Status) -> Mixed:
