@@ -292,7 +292,11 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
     end_event: dict[str, Any] = next((event for event in latest_events if event["event"] == "end"), {})
     baseline_start = next((events[index] for index in reversed(starts) if "alone" in events[index]), {})
     k = len(start.sources)
+    is_screen_unasked = any(event["event"] == Kind.UNASKED for event in latest_events)
     table = _tabulate_evaluations(rows, k)
+    is_unjudged = is_screen_unasked and "trust" in table and (table["trust"] == 1).all()  # Nothing has reported it.
+    if is_unjudged:
+        table["trust"] = np.full_like(table["trust"], np.nan)
     seconds = end_event.get("seconds") or (float(table["seconds"][-1]) if "seconds" in table else 0.0)
     return RankRun(
         rank=rank,
@@ -303,7 +307,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         communicates=start.message[0] > 0,
         start=start_event,
         table=table,
-        status=tuple(_read_status(row.get("status"), k) for row in rows),
+        status=tuple(() if is_unjudged else _read_status(row.get("status"), k) for row in rows),
         ended=bool(end_event),
         failed=next((str(event.get("error")) for event in latest_events if event["event"] == "failed"), ""),
         seconds=float(seconds),
@@ -315,7 +319,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         is_beyond_guarantee=bool(
             start_event.get("beyond_guarantee")
             or (start_event.get("weakness") and not start_event.get("powerless"))
-            or any(event["event"] == Kind.UNASKED for event in latest_events)
+            or is_screen_unasked
         ),
     )
 
