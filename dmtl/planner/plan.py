@@ -205,11 +205,13 @@ def _plan_with_strengths(method: Method, draft: Draft) -> Plan:
     run = _run_method_planner(method, draft)
     if type(run.method) is not type(method) or not is_left_to_estimate(get_decision_log(run), run.method):
         return run
-    from dmtl.planner.refinements.estimated_strength import estimate_strengths  # Other runs need not load it.
+    # Other runs need not load it.
+    from dmtl.planner.refinements.estimated_strength import estimate_strengths, record_estimates
 
     if not (strengths := estimate_strengths(run, draft.settings, run.method, draft.facts)):
         return run
     log, method = draft.settings.change_method(method, strengths)
+    log = record_estimates(log, strengths) if run.byzantine else log
     return _run_method_planner(method, draft._replace(settings=log))
 
 
@@ -338,6 +340,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         can_personalise=can_personalise(config, run.method, facts),
         can_stream_best=can_stream_best,
         restarts_stream=config.planning.restarts_stream,
+        estimated_strengths=config.planning.estimated_strengths,
         has_unstated_scales=config.planning.has_unstated_scales,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))

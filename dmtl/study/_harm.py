@@ -7,12 +7,13 @@ confirms a small rise has the seeds as its units.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from math import inf
 from statistics import fmean
 
 from dmtl.results.scores.defence_table import Influence
-from dmtl.results.scores.metric import ONLINE_ERROR
-from dmtl.results.verdict.harm import FEW_ROWS, assess_harm
+from dmtl.results.scores.metric import BACKDOOR_SUCCESS, ONLINE_ERROR, TWIN_BACKDOOR_SUCCESS
+from dmtl.results.verdict.harm import FEW_ROWS, assess_errors, assess_harm
 from dmtl.study._results import Ranks, Result
 from dmtl.study._scored_ranks import THREAT_SETTINGS
 
@@ -33,12 +34,16 @@ def judge_harm(run: Result, references: Ranks) -> str:
     """Return 'none', 'uncertain' or 'harmful' for a run, compared with the same ranks in ``references``."""
     if not run.ranks:
         return "harmful"
-    influences = {
+    influences = _compare_ranks(run, references)
+    return assess_harm(influences).level if influences else "uncertain"
+
+
+def _compare_ranks(run: Result, references: Ranks) -> dict[int, Influence]:
+    return {
         rank: influence
         for rank, metrics in run.ranks.items()
         if (influence := _compare_rank(metrics, references.get(rank, {}), run.test_set == "common"))
     }
-    return assess_harm(influences).level if influences else "uncertain"
 
 
 def _compare_rank(
@@ -52,7 +57,11 @@ def _compare_rank(
     rates = None if metric == "test_deviance" else pairs.get("test_error")
     if rates and metric == ONLINE_ERROR and "online_loss" in pairs:
         metric, rates = "online_loss", pairs[ONLINE_ERROR]
-    return Influence(0.0, metric, *pairs[metric], inf, int(rows or 0), rates, shares_rows)
+    influence = Influence(0.0, metric, *pairs[metric], inf, int(rows or 0), rates, shares_rows)
+    if TWIN_BACKDOOR_SUCCESS not in metrics:
+        return influence
+    backdoor_rates = _read_error(metrics, BACKDOOR_SUCCESS), _read_error(metrics, TWIN_BACKDOOR_SUCCESS)
+    return replace(influence, backdoor_rates=backdoor_rates, backdoor_rows=int(metrics["backdoor_rows"] or 0))
 
 
 def _read_error(metrics: Mapping[str, float | None], name: str) -> float:
@@ -77,4 +86,5 @@ def has_hidden_ruin(result: Result, scored_ranks: Collection[int], unattacked_ra
                 baselines = [ranks.get(rank, {}) for ranks in (result.alone, unattacked_ranks)]
                 own_errors = [_read_error(baseline, name) for baseline in baselines if name in baseline]
                 metrics[name] = max(mean_error, *(own_errors or scored_errors))
-    return judge_harm(result, references) == "harmful"
+    influences = _compare_ranks(result, references)
+    return bool(influences) and assess_errors(influences).level == "harmful"

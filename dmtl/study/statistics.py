@@ -20,8 +20,10 @@ from dmtl.core.errors import ConfigError
 from dmtl.planner.common.termination import SCORES, STEADY
 from dmtl.results.scores.metric import (
     AUC,
+    BACKDOOR_SUCCESS,
     METRIC_SYNONYMS,
     ONLINE_ERROR,
+    TWIN_BACKDOOR_SUCCESS,
     are_classes_rare,
     choose_default_metric,
     describe_rarity,
@@ -95,6 +97,8 @@ class Cell(NamedTuple):
     """The number of its runs that are still to come, if it takes the worst or the mean of several combinations."""
     all_honest: float | None = None
     """The mean over all its honest ranks, if one that the table does not score is ruined."""
+    backdoor: tuple[float, float] | None = None
+    """The success rate of a backdoor in those of its runs that have one, and without attack, which may be NaN."""
 
     def average_pairs(self) -> NDArray[np.float64]:
         """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
@@ -408,6 +412,9 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
         online_cells = _build_table(scored_results, over, layout._replace(metric=ONLINE_ERROR)).cells
         errors = {key: (cell.mean, cell.alone) for key, cell in online_cells.items() if cell.seeds and cell.runs}
         table = table._replace(cells={key: cell._replace(online=errors.get(key)) for key, cell in table.cells.items()})
+    if not layout.against and metric not in COST_METRICS:
+        rates = average_backdoor_rates(scored_results, layout)
+        table = table._replace(cells={key: cell._replace(backdoor=rates.get(key)) for key, cell in table.cells.items()})
     if metric == "seconds":
         notes.append(Note("Runs with equal rows share local fits of classes and counts, for which the first one pays."))
     personalised_positions = {
@@ -427,6 +434,20 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
     elif personalised_positions and layout.metric not in (*COST_METRICS, "consensus_error"):
         notes.append(Note(f"Where runs personalise their models, {layout.metric} is that before personalising."))
     return table._replace(notes=notes)
+
+
+def average_backdoor_rates(results: Sequence[Result], layout: Layout) -> dict[tuple[Row, str], tuple[float, float]]:
+    """Return for each cell with a backdoor the success rate of its worst one, under attack and without."""
+    samples = defaultdict[tuple[Row, str], dict[str, list[list[float]]]](lambda: defaultdict(list))
+    for run in filter(layout.includes, results):
+        sides = [_extract_metric(run.ranks, name) for name in (BACKDOOR_SUCCESS, TWIN_BACKDOOR_SUCCESS)]
+        if sides[0]:
+            rates = [combine_ranks([*side.values()] or [np.nan], layout._replace(metric="")) for side in sides]
+            samples[layout.locate(run.settings)][run.settings.get(layout.worst, "")].append(rates)
+    return {
+        position: max(tuple(np.mean(rates, axis=0).tolist()) for rates in rates_by_attack.values())
+        for position, rates_by_attack in samples.items()
+    }
 
 
 def _add_baseline_rows(table: Table) -> Table:

@@ -38,6 +38,7 @@ from dmtl.results.scores.formatting import (
     name_metric,
     wrap_to_terminal,
 )
+from dmtl.results.scores.metric import BACKDOOR_SUCCESS, TWIN_BACKDOOR_SUCCESS
 from dmtl.results.storage.folder import to_json_value
 from dmtl.study._comparison import Note
 from dmtl.study.statistics import ALONE, METHOD_SETTINGS, STUDY, Cell, Table, compute_mean_places, is_alone
@@ -47,6 +48,7 @@ BEYOND_GUARANTEE_TEXT = "beyond the guarantee of the screen or method"
 UNCONVERGED_TEXT = "not converged in at least one of the runs"
 PERSONALISED_TEXT = "personalised by a last step; in brackets, the method's own models"
 RUINED_TEXT = "the mean over all honest ranks, since one that is not scored is ruined"
+BACKDOOR_TEXT = "the success rate of the trigger under attack / without attack"
 _MARKS = {
     "beyond": ("(!)", f"{BEYOND_GUARANTEE_TEXT} in at least one of the runs"),
     "unconverged": ("(u)", UNCONVERGED_TEXT),
@@ -100,6 +102,8 @@ def _list_legend_entries(table: Table) -> list[tuple[str, str]]:
             entries.append((sign, f"{meaning}."))
     if any(cell.own is not None for cell in cells):
         entries.append(("[ ]", f"{PERSONALISED_TEXT}."))
+    if any(cell.backdoor for cell in cells):
+        entries.append(("backdoor", f"{BACKDOOR_TEXT}."))
     for (row, column), ruined_cell in table.cells.items():
         if ruined_cell.all_honest is not None:
             name = " ".join(filter(None, (*row, column and _name_column(table, column))))
@@ -191,6 +195,11 @@ def describe_shortfall(cell: Cell, seeds: int) -> str:
     return f"{cell.seeds} of {seeds} seeds" if 0 < cell.seeds < seeds else ""
 
 
+def describe_backdoor(rates: tuple[float, float] | None) -> str:
+    """Return a text such as "backdoor 65% / 3%" for the two success rates of a backdoor, or an empty string."""
+    return "backdoor " + " / ".join("unknown" if isnan(rate) else f"{rate:.0%}" for rate in rates) if rates else ""
+
+
 def can_rank_over_data_sets(table: Table) -> bool:
     """Return whether the table has several rows, several data sets as columns, and no missing cell or failed run."""
     is_complete = all((row, column) in table.cells for row in table.rows for column in table.columns)
@@ -229,6 +238,7 @@ class _CellText(NamedTuple):
     alone: str = ""
     worst: str = ""
     all_honest: str = ""
+    backdoor: str = ""
 
     def join(self, sign: str = "+-") -> str:
         """Return the mean with its interval."""
@@ -236,7 +246,8 @@ class _CellText(NamedTuple):
 
     def list_remarks(self, escape_text: Callable[[str], str] = texts.escape_controls) -> list[str]:
         """Return the texts after the interval: the unpersonalised mean, the missing runs and the marks, if any."""
-        gaps = [f"({text})" for text in (self.all_honest, escape_text(self.worst), self.shortfall, self.alone) if text]
+        remarks = self.all_honest, escape_text(self.worst), self.backdoor, self.shortfall, self.alone
+        gaps = [f"({text})" for text in remarks if text]
         return [*[f"[{self.own}]"] * bool(self.own), *gaps, *self.marks]
 
 
@@ -260,7 +271,8 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
         alone = f"{ALONE}: {_format_number(cell.alone)}" if has_own_baseline else ""
         all_honest = "" if cell.all_honest is None else f"all: {_format_number(cell.all_honest)}"
         spread = _format_spread(cell.spread, mean)
-        return _CellText(mean, spread, cell.best, unpersonalised_mean, shortfall, marks, alone, worst, all_honest)
+        text = _CellText(mean, spread, cell.best, unpersonalised_mean, shortfall, marks, alone, worst, all_honest)
+        return text._replace(backdoor=describe_backdoor(cell.backdoor))
 
     seeds = {
         column: (table.get_part(column) if table.layout.columns == STUDY else table).seeds for column in table.columns
@@ -499,7 +511,7 @@ def _format_latex_cell(cell: _CellText) -> str:
     else:
         text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
     text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own)
-    remarks = cell.all_honest, texts.escape_latex(cell.worst), cell.shortfall, cell.alone
+    remarks = cell.all_honest, *map(texts.escape_latex, (cell.worst, cell.backdoor)), cell.shortfall, cell.alone
     text += "".join(f" ({remark})" for remark in remarks if remark)
     return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
 
@@ -519,6 +531,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     has_baselines = any(cell.pairs for cell in table.cells.values())
     has_streams = any(cell.online for cell in table.cells.values())
     has_ruin = any(cell.all_honest is not None for cell in table.cells.values())
+    has_backdoor = any(cell.backdoor for cell in table.cells.values())
     records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
@@ -539,6 +552,8 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
             if has_streams:
                 record["online_error"], record["alone_online_error"] = cell.online or (nan, nan)
             record |= {"all_honest_mean": nan if cell.all_honest is None else cell.all_honest} if has_ruin else {}
+            if has_backdoor:
+                record[BACKDOOR_SUCCESS], record[TWIN_BACKDOOR_SUCCESS] = cell.backdoor or (nan, nan)
             records.append(record)
     return records
 

@@ -5,6 +5,7 @@ import pytest
 from dmtl import Config, load
 from dmtl.core.errors import ConfigError
 from dmtl.formats.table import FORMAT
+from dmtl.results.storage.files import read_settings
 from dmtl.results.verdict.defence import read_defence
 from tests.mpi.jobs import events
 from tests.support.commands import dmtl
@@ -82,3 +83,18 @@ def test_the_setting_takes_truth_values_and_silent():
     assert Config().twin is True
     with pytest.raises(ConfigError, match="twin is 'honest'"):
         load({"twin": "honest"})
+
+
+@pytest.mark.parametrize("processes", [0, 2])
+def test_the_twin_estimates_its_own_strength_also_when_it_is_resumed(processes, shared_job, tmp_path):
+    settings = "--algorithm mocha --screen median"
+    options = list_options(settings, "--rounds 4 --byzantine 0,1 --poison label-flip --force")
+    assert dmtl(*options, str(tmp_path / "attacked")).code == 0
+    resume = ("run", f"--resume={tmp_path / 'attacked'}", "--rounds=8")
+    shared_job(processes, *resume) if processes else dmtl(*resume)
+    assert dmtl(*list_options(settings, "--rounds 8"), str(tmp_path / "honest")).code == 0
+    attacked, honest = (read_settings(tmp_path / name)["algorithm"] for name in ("attacked", "honest"))
+    assert (attacked["strength"], attacked["delta"]) != (honest["strength"], honest["delta"])
+    for entry in read_defence(tmp_path / "attacked").ranks[2:]:
+        *_, last = (event for event in events(tmp_path / "honest", entry.rank) if event["event"] == "round")
+        assert entry.influence.silent_error == last["test_rmse"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
@@ -323,10 +323,7 @@ class NodeFactory:
 
     @cached_property
     def _backdoor(self) -> Backdoor | None:
-        """The first attack that plants a backdoor, whose success every rank reports."""
-        attacks = (part for attack in self.byzantine.values() for part in walk_attacks(attack))
-        backdoors = (attack for attack in attacks if is_instance_of(attack, "dmtl.attacks._teaching:Backdoor"))
-        return cast("Backdoor | None", next(backdoors, None))
+        return find_backdoor(self.byzantine.values())
 
     @cached_property
     def _rushing_ranks(self) -> frozenset[int]:
@@ -387,6 +384,13 @@ def count_repeated_rounds(method: Method, compressor: Compressor | None) -> int:
         return 0
     is_hedged = find_builtin_method(method) == "empirical-bayes"
     return _REPEATED_ROUNDS if is_hedged or method._learns_strength else 0
+
+
+def find_backdoor(attacks: Iterable[Attack | None]) -> Backdoor | None:
+    """Return the first attack that plants a backdoor, whose success every rank reports, or None."""
+    parts = (part for attack in attacks for part in walk_attacks(attack))
+    backdoors = (part for part in parts if is_instance_of(part, "dmtl.attacks._teaching:Backdoor"))
+    return cast("Backdoor | None", next(backdoors, None))
 
 
 def compute_common_smoothness(

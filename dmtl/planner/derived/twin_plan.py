@@ -1,7 +1,7 @@
 """The plan of the twin: the same run, in which the Byzantine ranks are honest, or with ``twin=silent`` send nothing.
 
-Comparing a run with its twin measures the harm of the attack. The twin keeps all that the planner has decided for the
-run, such as the screen, its budget and the rounds.
+Comparing a run with its twin measures the harm of the attack. The twin keeps what the planner has chosen for the run,
+such as the screen, its budget and the rounds. What follows from the rows, such as scales and strengths, is its own.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
 from dmtl.core.lazy import is_instance_of
 from dmtl.data.collective import Collective, OwnRanks
+from dmtl.planner.building.nodes import find_backdoor
 from dmtl.planner.checked_run import Plan, copy_plan, find_powerless_attackers
+from dmtl.planner.choices.method import bind_and_wrap
 from dmtl.planner.stages.network import Byzantine
 
 
@@ -38,6 +40,12 @@ def is_twin_needed(plan: Plan) -> bool:
     )
 
 
+def find_trigger(plan: Plan) -> float | None:
+    """Return the feature value of a backdoor's trigger, which is tried on the twin too, or None without a backdoor."""
+    backdoor = find_backdoor(attack for attack, _ in plan.byzantine.values())
+    return backdoor.value if backdoor else None
+
+
 def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     """Return the plan of the twin of a run.
 
@@ -58,9 +66,19 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     has_foreign_module = plan.task.uses_device and not is_instance_of(plan.task, "dmtl.tasks._cnn:CNN")
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or has_foreign_module:
         twin = replace(twin)  # The copy does not reuse the cached tasks.
+    if config.planning.estimated_strengths and not has_same_rows:
+        twin = _renew_strengths(twin)
     twin = _renew_session(twin)
     twin.agree()
     return twin
+
+
+def _renew_strengths(twin: Plan) -> Plan:
+    """Return the twin with the strengths that its own rows give, since attackers may have moved those of the run."""
+    from dmtl.planner.refinements.estimated_strength import estimate_again  # Other runs need not load it.
+
+    method = estimate_again(twin)
+    return copy_plan(twin, method=method, algorithm=bind_and_wrap(method, twin.config, twin.info))
 
 
 def _renew_session(twin: Plan) -> Plan:

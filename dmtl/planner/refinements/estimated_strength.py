@@ -7,12 +7,13 @@ that are not linear, and for streams, whose later rows must stay unseen.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from math import sqrt
 from typing import Any, cast
 
+import msgspec
 import numpy as np
 
 from dmtl.algorithms._alone import MAX_FEATURES
@@ -46,23 +47,50 @@ _MIN_COMMON_SHARE = 0.1
 
 def estimate_strengths(plan: Plan, log: DecisionLog, method: Method, facts: RunFacts) -> list[Decision]:
     """Return the decisions on the strengths of a method, or none if the data give no estimate. It is collective."""
-    spread = _gather_spread(plan) if plan.info.couplings.sum() > 0 and _has_linear_tasks(plan, facts) else None
-    if spread is None:
+    if not (plan.info.couplings.sum() > 0 and _has_linear_tasks(plan, facts)):
+        return []
+    if not (values := _estimate_values(plan, method, is_unstated(log, method, "delta"))):
         return []
     name = plan.config.algorithm["name"]
-    values = _convert_to_settings(name, method, spread, plan, is_unstated(log, method, "delta"))
-    if getattr(method, "step_size", None) or name == "network-lasso":
-        # A stronger pull could make a stated step diverge, and in 'network-lasso' it is also the force of an attacker.
-        values["strength"] = min(values["strength"], cast(Any, method).strength)
-    if not all(0 < value < np.inf for value in values.values()):
-        return []
-    values = {setting: float(f"{value:.2g}") for setting, value in values.items()}  # Machines differ in later digits.
     listing = ",".join(f"{setting}={value:g}" for setting, value in values.items())
     reason = f"{name!r} takes {listing} from the noise of the tasks and the spread between them."
     if getattr(method, "relations", "") == "graph" and is_unstated(log, method, "relations"):
         reason += f" Its relations are the graph's; {name}:relations=learned with --tune learns them, as in its paper."
     reason = add_brief(reason, f"estimated {listing}.")
     return [Decision(METHOD_PREFIX + setting, value, reason, Notice.LOG) for setting, value in values.items()]
+
+
+def record_estimates(log: DecisionLog, strengths: Sequence[Decision]) -> DecisionLog:
+    """Return a log whose settings say that these strengths were estimated, which a resumed run cannot tell."""
+    values = tuple((decision.setting.removeprefix(METHOD_PREFIX), decision.value) for decision in strengths)
+    return log.set_without_record(planning=msgspec.structs.replace(log.config.planning, estimated_strengths=values))
+
+
+def estimate_again(plan: Plan) -> Method:
+    """Return the method of a plan with the strengths that its tasks give in place of the recorded estimates.
+
+    A user who has changed one of them since has stated them all. The call is collective.
+    """
+    method = cast(Any, plan.method)
+    recorded = dict(plan.config.planning.estimated_strengths)
+    if any(getattr(method, setting, None) != value for setting, value in recorded.items()):
+        return plan.method
+    declared = replace(method, **{setting: method.__dataclass_fields__[setting].default for setting in recorded})
+    return cast(Method, replace(declared, **_estimate_values(plan, declared, "delta" in recorded)))
+
+
+def _estimate_values(plan: Plan, method: Method, has_open_delta: bool) -> dict[str, float]:
+    """Return the estimated settings of a method by name, or none if the data give no estimate. It is collective."""
+    if (spread := _gather_spread(plan)) is None:
+        return {}
+    name = plan.config.algorithm["name"]
+    values = _convert_to_settings(name, method, spread, plan, has_open_delta)
+    if getattr(method, "step_size", None) or name == "network-lasso":
+        # A stronger pull could make a stated step diverge, and in 'network-lasso' it is also the force of an attacker.
+        values["strength"] = min(values["strength"], cast(Any, method).strength)
+    if not all(0 < value < np.inf for value in values.values()):
+        return {}
+    return {setting: float(f"{value:.2g}") for setting, value in values.items()}  # Machines differ in later digits.
 
 
 def _convert_to_settings(

@@ -78,7 +78,8 @@ def advise_on_baselines(runs: Sequence[Run], summaries: Sequence[RunReport]) -> 
 def _list_findings(summary: RunReport) -> list[str]:
     """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
     success = summary.backdoor_success
-    backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
+    is_in_verdict = summary.defence and summary.defence.backdoor_rates
+    backdoor = "" if success is None or is_in_verdict else f"the success of the backdoor is {success:.1%}"
     gains = _describe_gains(summary)
     return [
         _describe_online_error(summary.online) if summary.online else "",

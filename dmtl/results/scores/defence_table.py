@@ -47,6 +47,10 @@ class Influence:
     """A classifier's AUC under the attack and in the twin, if both are known."""
     class_counts: tuple[int, ...] = ()
     """The number of test rows of each class."""
+    backdoor_rates: tuple[float, float] | None = None
+    """The success rate of a backdoor's trigger under the attack and in the twin, if the attack has one."""
+    backdoor_rows: int = 0
+    """The number of test rows on which the trigger was tried."""
 
     def as_reported(self) -> Influence:
         """Return this influence in terms of the error that a run prints, which for a classifier is its error rate."""
@@ -103,6 +107,8 @@ class Defence:
     """Whether the logs show that no message of a Byzantine rank was used, either directly or relayed."""
     caveats: tuple[str, ...] = ()
     """The clauses of ``sentence`` on what else the comparison with an honest twin includes, or leaves out."""
+    backdoor_rates: tuple[float, float] | None = None
+    """The mean success rate of a backdoor's trigger under the attack and in the twin, if both were measured."""
 
     def list_rows(self) -> list[tuple[str, str, str, str, str]]:
         """Return a header and a few rows: the Byzantine ranks of highest weight, and the honest ones of lowest."""

@@ -8,6 +8,9 @@ from typing import Any
 
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 """The error of a run is measured by the first of these metrics that its ranks report."""
+BACKDOOR_SUCCESS = "backdoor_success"
+TWIN_BACKDOOR_SUCCESS = "twin_backdoor_success"
+"""The success rate of a backdoor's trigger in the same run without the attack."""
 AUC = "test_auc"
 METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "test_calibration_error"}
 """The stored name of each metric that ``--metric`` also takes by a shorter one."""

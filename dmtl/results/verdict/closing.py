@@ -18,7 +18,7 @@ from dmtl.results.storage.files import read_settings
 from dmtl.results.verdict.advice import ATTACK_AS_CAUSE, SHORTER_STEPS, advise_on_growth, advise_on_neural_network
 from dmtl.results.verdict.defence import SLOW_TWIN, describe_isolated_ranks
 from dmtl.results.verdict.ending import Ending
-from dmtl.results.verdict.harm import average_deciding_aucs, average_influences
+from dmtl.results.verdict.harm import average_backdoor_rates, average_deciding_aucs, average_influences
 from dmtl.results.verdict.verdict import NO_MESSAGE_USED, list_influences
 
 
@@ -78,7 +78,10 @@ def _describe_twin_error(influences: Collection[Influence], defence: Defence | N
     twin = "with the attackers silent" if defence.twin == "silent" else "without attack"
     solver_text = f" ({SLOW_TWIN})" if SLOW_TWIN in defence.caveats else ""
     auc_text = f", with the AUC {format_number(aucs[1])}" if (aucs := average_deciding_aucs(influences)) else ""
-    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{auc_text}{solver_text}"
+    backdoor_text = (
+        f"; success of the backdoor: {rates[1]:.1%}" if (rates := average_backdoor_rates(influences)) else ""
+    )
+    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{auc_text}{backdoor_text}{solver_text}"
 
 
 def _describe_defence(defence: Defence) -> Iterator[str]:

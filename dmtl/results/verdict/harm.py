@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from math import hypot, inf, log, log1p, sqrt
 from statistics import NormalDist, fmean, stdev
 from typing import NamedTuple
@@ -22,6 +23,11 @@ _EVIDENT_ERROR_RISES = 1.0, 2.0
 """The relative rises of the test error that count as harm without a test: of the mean, and of one rank."""
 _HARMFUL_LOSS_RISES = 1.0, 3.0
 """The harmful relative rises of the training loss. They are larger, because useful sharing raises this loss too."""
+_HARMFUL_BACKDOOR_RISES = 0.05, 0.25
+"""The rises of a backdoor's success rate that count as harm if a test confirms them: of the mean, and of one rank.
+
+They are absolute, because a trigger hardly ever works on a model that has not been taught it.
+"""
 _MIN_CONFIRMED_RISE = 0.25
 _SIGNIFICANCE_LEVEL = 0.025
 """The significance level of the one-sided test of the mean, and of the tests of all single ranks together."""
@@ -40,10 +46,45 @@ class Harm(NamedTuple):
     """The rank with the largest rise: by its factor, or for error rates by its difference."""
     is_hidden: bool = False
     """Whether the loss of a classifier shows harm that its error rates do not show."""
+    is_backdoor: bool = False
+    """Whether the level is that of a backdoor, since the errors show less harm."""
 
 
 def assess_harm(influences: Mapping[int, Influence]) -> Harm:
-    """Return the harm, given the influence on each honest rank. A classifier is judged by its loss and its errors."""
+    """Return the harm, given the influence on each honest rank: that of its errors, or of a backdoor if it is more."""
+    harm = assess_errors(influences)
+    level = _judge_backdoor(influences.values())
+    if _HARM_LEVELS.index(level) > _HARM_LEVELS.index(harm.level):
+        return harm._replace(level=level, is_backdoor=True)
+    return harm
+
+
+def average_backdoor_rates(influences: Collection[Influence]) -> tuple[float, float] | None:
+    """Return the mean success rate of a backdoor under the attack and in the twin, or None if there is none."""
+    pairs = [influence.backdoor_rates for influence in influences if influence.backdoor_rates]
+    return (fmean(attacked for attacked, _ in pairs), fmean(twin for _, twin in pairs)) if pairs else None
+
+
+def _judge_backdoor(influences: Collection[Influence]) -> str:
+    """Return the level of harm that the success rates of a backdoor show: 'none', 'uncertain' or 'harmful'."""
+    rates = [
+        replace(influence, error=pair[0], silent_error=pair[1], test_rows=influence.backdoor_rows)
+        for influence in influences
+        if (pair := influence.backdoor_rates)
+    ]
+    if not rates:
+        return "none"
+    is_large = fmean(rate.error - rate.silent_error for rate in rates) > _HARMFUL_BACKDOOR_RISES[0]
+    large_rises = [rate for rate in rates if rate.error - rate.silent_error > _HARMFUL_BACKDOOR_RISES[1]]
+    if (is_large and _has_significantly_more_mistakes(rates, _SIGNIFICANCE_LEVEL)) or any(
+        _has_significantly_more_mistakes([rate], _SIGNIFICANCE_LEVEL / len(rates)) for rate in large_rises
+    ):
+        return "harmful"
+    return "uncertain" if is_large or large_rises else "none"
+
+
+def assess_errors(influences: Mapping[int, Influence]) -> Harm:
+    """Return the harm that the errors show. A classifier is judged by its loss and its error rates."""
     rises = _measure_rises(influences)
     level = _judge_errors(influences, rises)
     reported_influences = {rank: influence.as_reported() for rank, influence in influences.items()}

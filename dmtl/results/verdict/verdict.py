@@ -30,7 +30,7 @@ from dmtl.results.scores.metric import (
     WORSE_THAN_ALONE_RATIO,
     get_online_error_alone,
 )
-from dmtl.results.verdict.harm import Harm, assess_harm, average_influences
+from dmtl.results.verdict.harm import Harm, assess_harm, average_backdoor_rates, average_influences
 
 NO_MESSAGE_USED = "honest messages went unused too"
 _NEGLIGIBLE_CHANGE = 0.01
@@ -82,7 +82,7 @@ def judge_attack(
     attackers = {entry.rank for entry in ranks if entry.byzantine}
     attacker_weights = [entry.weight for entry in ranks if entry.byzantine and entry.weight is not None]
     honest_weights = [entry.weight for entry in ranks if not entry.byzantine and entry.weight is not None]
-    influences = {rank: influence.online or influence for rank, influence in list_influences(ranks).items()}
+    influences = {rank: _select_judged(influence) for rank, influence in list_influences(ranks).items()}
     harm = assess_harm(influences) if influences else None
     twin = next((influence.twin for influence in list_influences(ranks).values()), "")
     is_twin_silent = twin == "silent" if twin else threat.has_silent_twin
@@ -131,13 +131,23 @@ def judge_attack(
     defence = Defence(
         screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee, twin=twin, rejected=is_rejected
     )
-    return replace(defence, harm=harm.level, worst_rank=harm.worst_rank) if harm else defence
+    if harm is None:
+        return defence
+    backdoor_rates = average_backdoor_rates(influences.values())
+    return replace(defence, harm=harm.level, worst_rank=harm.worst_rank, backdoor_rates=backdoor_rates)
 
 
 def list_influences(ranks: Sequence[RankWeight]) -> dict[int, Influence]:
     """Return the influence on each honest rank, or nothing unless it is known for all of them."""
     is_complete = all(entry.byzantine or entry.influence for entry in ranks)
     return {entry.rank: entry.influence for entry in ranks if is_complete and entry.influence}
+
+
+def _select_judged(influence: Influence) -> Influence:
+    """Return the influence by which a rank is judged. That of a stream has its online error, and any backdoor."""
+    if influence.online is None:
+        return influence
+    return replace(influence.online, backdoor_rates=influence.backdoor_rates, backdoor_rows=influence.backdoor_rows)
 
 
 def _is_like_silent_run(influences: Mapping[int, Influence]) -> bool:
@@ -231,6 +241,8 @@ def _describe_harm(harm: Harm, is_twin_silent: bool, is_rejected: bool) -> str:
     """
     rise = harm.mean.rise
     measure = name_metric(harm.mean.metric) if harm.mean.metric.endswith(("loss", ONLINE_ERROR)) else "error"
+    if harm.is_backdoor:
+        return "did harm: its trigger works" if harm.level == "harmful" else "may have done harm: its trigger may work"
     if harm.level == "harmful":
         effect = "did harm to single ranks" if rise < _NEGLIGIBLE_CHANGE else "did harm"
         return "did harm: it raised the loss, but not clearly the error rate" if harm.is_hidden else effect
@@ -267,11 +279,13 @@ def _describe_errors(
     worst_case = influences[harm.worst_rank].as_reported()
     unit = " (error rate)" if influences[harm.worst_rank].error_rates else " (MSE)"
     measure = name_metric(mean.metric) + (unit if mean.metric == ONLINE_ERROR else "")
+    without_attack = "with the Byzantine ranks silent" if is_twin_silent else "without attack"
     clauses = [
         f"the honest ranks' mean {measure} is {format_number(mean.error)}, "
-        f"and {format_number(mean.silent_error)} "
-        + ("with the Byzantine ranks silent" if is_twin_silent else "without attack")
+        f"and {format_number(mean.silent_error)} {without_attack}"
     ]
+    if rates := average_backdoor_rates(influences.values()):
+        clauses.append(f"the success of the backdoor is {rates[0]:.1%}, against {rates[1]:.1%} {without_attack}")
     if worst_case.rise > 0:
         twin = "silent run" if is_twin_silent else "run"
         clauses.append(

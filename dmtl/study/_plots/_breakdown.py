@@ -27,7 +27,7 @@ from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT
 from dmtl.results.scores.formatting import wrap_to_terminal
-from dmtl.results.scores.metric import WORSE_THAN_ALONE_RATIO
+from dmtl.results.scores.metric import BACKDOOR_SUCCESS, TWIN_BACKDOOR_SUCCESS, WORSE_THAN_ALONE_RATIO
 from dmtl.results.verdict.harm import is_rise_evident, judge_seeds
 from dmtl.settings.byzantine_count import parse_count
 from dmtl.settings.config import parse_config
@@ -41,12 +41,14 @@ from dmtl.study._scored_ranks import RATES, THREAT_SETTINGS, extract_errors, get
 from dmtl.study._setup import describe_setup
 from dmtl.study.statistics import (
     METHOD_SETTINGS,
+    Layout,
+    average_backdoor_rates,
     check_metric,
     choose_metric,
     compute_mean_interval,
     describe_comparison,
 )
-from dmtl.study.tables import condense_notes, format_aligned_rows
+from dmtl.study.tables import BACKDOOR_TEXT, condense_notes, describe_backdoor, format_aligned_rows
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -61,12 +63,12 @@ _VERDICTS = "broke", "harmed", "not judged", "uncertain", "no credit", "withstoo
 _BROKE, _HARMED, _NOT_JUDGED, _UNCERTAIN, _NO_CREDIT, _WITHSTOOD, _NO_ATTACK = _VERDICTS
 _MEANINGS = {
     _HARMED: "an attack did harm, as a run judges it against the same ranks without attack: one rank's error tripled, "
-    "or a paired test confirms that the mean error or log loss rose by a tenth.",
+    "or a paired test confirms that the mean error or log loss rose by a tenth, or that a backdoor works.",
     _BROKE: "an attack did such harm that a run diverged, or the mean error or log loss doubled.",
     _UNCERTAIN: "the error rose, but rows and seeds are too few to confirm it.",
     _NO_CREDIT: "the method used no honest message or has the error of learning alone: it may have stopped borrowing.",
-    _NOT_JUDGED: "a verdict needs all runs of its count, and the same runs with byzantine=0. The error does not show a "
-    "backdoor.",
+    _NOT_JUDGED: "a verdict needs all runs of its count, and the same runs with byzantine=0, or for a backdoor its "
+    "twin.",
 }
 
 
@@ -161,7 +163,10 @@ def _judge_attack(seeds: Sequence[Result], references: Mapping[int, Ranks]) -> s
         return _BROKE if any(is_rise_evident(error, unattacked) for error, unattacked, _ in means) else _HARMED
     if "uncertain" in levels:
         return _UNCERTAIN
-    if any(extract_errors(run.ranks, "backdoor_success") for run in seeds):
+    if any(
+        extract_errors(run.ranks, BACKDOOR_SUCCESS) and not extract_errors(run.ranks, TWIN_BACKDOOR_SUCCESS)
+        for run in seeds
+    ):
         return _NOT_JUDGED
     if all(run.powerless or not run.share for run in seeds):
         return _NO_ATTACK
@@ -205,10 +210,19 @@ def _list_notes(sweep: Sweep, records: Records, outcomes: set[str], doubts: Sequ
         *["loses to alone: the first count at which its mean is higher, whether or not by chance."]
         * _has_baseline(records),
         *[f"Attacks: {'; '.join(attacks)}."] * bool(attacks),
+        *_describe_backdoors(sweep),
         *[f"Runs that have failed or are missing: {gap_count}."] * bool(gap_count),
         *dict.fromkeys(doubts),
         *condense_notes([*describe_setup(results, grid.over), *describe_comparison(results, results)]),
     ]
+
+
+def _describe_backdoors(sweep: Sweep) -> Iterator[str]:
+    """Yield a sentence with both success rates for each combination of settings that has a backdoor."""
+    rates = average_backdoor_rates(sweep.included, Layout(tuple(sweep.grid.over)))
+    if rates:
+        cells = (f"{' '.join(row)}: {describe_backdoor(pair)}" for (row, _), pair in rates.items())
+        yield f"{BACKDOOR_TEXT.capitalize()}: {'; '.join(cells)}."
 
 
 def _count_attackers(runs: Sequence[Result], panel_runs: Sequence[Result]) -> list[int]:
@@ -250,6 +264,8 @@ def _measure_points(
     samples = defaultdict[int, dict[str, dict[int, list[float]]]](lambda: defaultdict(dict))
     for run, count in zip(runs, counts, strict=True):
         errors = _average_errors(run, references[id(run)], metric)
+        if metric == BACKDOOR_SUCCESS:  # A run without attackers has no trigger.
+            errors[1] = _average_errors(run, {}, TWIN_BACKDOOR_SUCCESS)[0]
         if not np.isnan(errors[0]):  # A metric such as a backdoor's success exists only in some runs.
             samples[count][_name_threat(run)][run.seed] = errors
     for count, threats in sorted(samples.items()):
