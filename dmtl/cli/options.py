@@ -148,7 +148,7 @@ _BATCH_OPTIONS = [
     click.option("--nodes", type=int, default=1, show_default=True, help="Number of nodes."),
     click.option("--ranks", type=int, help="Processes on all nodes; they may share the tasks. Default: one for each."),
     click.option("--cores", type=int, help="Cores of each node. Default: one for each rank."),
-    click.option("--gpus", type=int, help="GPUs of each node."),
+    click.option("--gpus", metavar="[TYPE:]N", help="GPUs of each node, such as 2 or a100:2."),
     click.option("--memory", metavar="SIZE", help="Memory of each node, such as 8G."),
     click.option("--time", metavar="[D-]H:M:S", help="Time limit. Default: that of the queue."),
     click.option("--queue", "--partition", "queue", metavar="NAME", help="Queue, which Slurm calls partition."),

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import signal
 import sys
 from collections.abc import Mapping
@@ -46,6 +47,12 @@ _PROGRAMS = ("hydra_pmi_proxy", "mpiexec", "mpirun", "orted", "orterun", "prte",
 _MARK = "DMTL_RANK"
 """The environment variable that holds the ID of the process that has started MPI, and a digest of its job."""
 
+_LOCAL_SIZE_VARIABLES = (
+    "OMPI_COMM_WORLD_LOCAL_SIZE",
+    "MPI_LOCALNRANKS",
+    "MV2_COMM_WORLD_LOCAL_SIZE",
+    "SLURM_STEP_TASKS_PER_NODE",
+)
 _LOCAL_RANK_VARIABLES = (
     "OMPI_COMM_WORLD_LOCAL_RANK",
     "MPI_LOCALRANKID",
@@ -115,6 +122,15 @@ def get_local_rank(environment: Mapping[str, str] = os.environ) -> int:
     """Return the index of this process among the ranks of its machine, or its rank if the launcher sets no index."""
     number = next((environment[name] for name in _LOCAL_RANK_VARIABLES if name in environment), "")
     return int(number) if number.isdecimal() else _read_launch(environment).rank
+
+
+def count_local_ranks(environment: Mapping[str, str]) -> int:
+    """Return the number of ranks on this machine, or 1 if unknown. Under Slurm it is the maximum over all machines."""
+    for key in _LOCAL_SIZE_VARIABLES:
+        counts = [int(count) for count in re.findall(r"(?<![x\d])\d+", environment.get(key, ""))]
+        if counts:
+            return max(counts)
+    return 1
 
 
 def mark_rank() -> None:

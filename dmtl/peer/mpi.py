@@ -14,6 +14,7 @@ from typing import Any
 
 from dmtl.core.errors import DivergedError
 from dmtl.core.node import NodeState
+from dmtl.mpi.launchers import get_local_rank
 from dmtl.mpi.loop_backend import LoopBackend
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
@@ -59,6 +60,7 @@ class MpiPeerBackend:
         keep_freed_memory()  # This comes first, because it affects later allocations only.
         self._backend = LoopBackend(settings=settings)
         self.rank = self._backend.comm.rank
+        self.local_rank = get_local_rank()
         self.size = self._backend.comm.size
         has_thread_count = any(os.environ.get(f"{name}_NUM_THREADS") for name in ("OMP", "OPENBLAS", "MKL"))
         if self.rank == 0 and self.size > 1 and not has_thread_count and count_cores() > 1:

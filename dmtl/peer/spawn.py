@@ -202,6 +202,7 @@ class _ThreadRank:
     ) -> None:
         self._network = network
         self.rank = rank
+        self.local_rank = rank
         self.size = size
         self.neighbours: tuple[int, ...] = ()
         self.plain_links = True
@@ -397,7 +398,8 @@ class _ThreadRank:
 def _get_generator_states() -> tuple[Any, ...]:
     """Return the state of the global random generators."""
     torch = sys.modules.get("torch")
-    return random.getstate(), np.random.get_state(), torch.get_rng_state() if torch else None
+    gpu_states = torch.cuda.get_rng_state_all() if torch and torch.cuda.is_initialized() else None
+    return random.getstate(), np.random.get_state(), torch.get_rng_state() if torch else None, gpu_states
 
 
 def _set_generator_states(state: tuple[Any, ...]) -> None:
@@ -406,3 +408,7 @@ def _set_generator_states(state: tuple[Any, ...]) -> None:
     if torch := sys.modules.get("torch"):
         # If PyTorch was imported after the states were saved, use the state with which a process begins.
         torch.set_rng_state(torch.Generator().get_state() if state[2] is None else state[2])
+        if state[3] is not None:
+            torch.cuda.set_rng_state_all(state[3])
+        elif torch.cuda.is_available():  # A GPU that had not started yet had only the seed of the processor.
+            torch.cuda.manual_seed_all(torch.initial_seed())

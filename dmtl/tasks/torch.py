@@ -17,7 +17,8 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.inputs.places import load_object
 from dmtl.tasks._classes import check_labels
-from dmtl.tasks._torch_model import Criterion, TorchModel, choose_device, import_torch, make_criterion, set_threads
+from dmtl.tasks._torch_model import Criterion, TorchModel, import_torch, make_criterion, set_threads
+from dmtl.tasks.gpus import choose_device
 from dmtl.tasks.rows import (
     NetworkTask,
     Part,

@@ -20,12 +20,11 @@ from dmtl.cli._diagnosis import (
     check_threads,
     check_versions,
     compare_implementations,
-    count_local_ranks,
     parse_implementation,
 )
 from dmtl.cli.doctor import check_optional_packages, load_mpi_in_subprocess, parse_extras
 from dmtl.cli.main import cli
-from dmtl.mpi.launchers import Launch, detect_launcher
+from dmtl.mpi.launchers import Launch, count_local_ranks, detect_launcher
 
 LIBRARIES = {
     "Open MPI 5.0.11": "Open MPI v5.0.11, package: Open MPI user@localhost Distribution, ident: 5.0.11",
