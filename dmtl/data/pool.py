@@ -191,6 +191,8 @@ class Dataset:
     """The numbers (p,) by which standardising has divided the features of a classification task, or None."""
     has_groups: bool = False
     """Whether the user has stated the ``split_groups``; see ``Pool.has_groups``."""
+    discounts_groups: bool = False
+    """Whether a linear task discounts the rows of each stated group; see ``stats.design_effect``."""
 
     @property
     def stated_groups(self) -> NDArray[np.int64] | None:

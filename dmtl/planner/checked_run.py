@@ -427,7 +427,8 @@ class Plan:
             # Drawing the halves takes time, and the mixed model never uses them.
             has_halves = self.method._sharing is not Sharing.SEALED_SUMMARIES or bool(self.byzantine)
             sends_models = self.method._sharing in (Sharing.VECTORS, Sharing.SIGNED_MODELS) and len(self.rows) > 1
-            flags = (self.apart, can_centre_targets, has_halves, sends_models)
+            uses_evidence = _is_personal(self) or bool(self.config.algorithm.get("best"))
+            flags = (self.apart, can_centre_targets, has_halves, sends_models, uses_evidence)
             datasets[held_out] = Datasets(self.config, self.pool, self.rows, *transforms, self.own, *flags)
         return datasets[held_out]
 
@@ -539,8 +540,12 @@ class Plan:
 
 def ends_on_true_rows(plan: Plan) -> bool:
     """Return whether sites that blend rows for their messages end with a model of the true rows, never to be sent."""
-    is_personal = plan.config.personalise or plan.method._personalises or plan.method._learns_strength
-    return bool(is_personal and plan._data.guards_models and not (plan.config.stream or plan.config.private))
+    return bool(_is_personal(plan) and plan._data.guards_models and not (plan.config.stream or plan.config.private))
+
+
+def _is_personal(plan: Plan) -> bool:
+    """Return whether each rank weighs its own rows against what the others have sent."""
+    return bool(plan.config.personalise or plan.method._personalises or plan.method._learns_strength)
 
 
 def warn_of_short_step(plan: Plan) -> list[str]:

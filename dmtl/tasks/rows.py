@@ -526,7 +526,16 @@ def prepare_parts(
         raise ConfigError(f"task '{task}' needs a training row and a parameter; x has the shape {data.x.shape}.")
     if not all(np.isfinite(get_stored_entries(array)).all() for rows in parts[:3] for array in rows):
         raise ConfigError(f"task '{task}' needs finite numbers; the data have NaN or infinity. Drop or fill them.")
-    return parts if data.weights is None and data.exposure is None else _attach_row_values(task, parts, data)
+    if data.weights is not None or data.exposure is not None:
+        parts = _attach_row_values(task, parts, data)
+    if not (data.discounts_groups and takes_weights):
+        return parts
+    from dmtl.tasks.grouped_rows import discount_training_rows  # Runs without groups need not load it.
+
+    if (discounted := discount_training_rows(data, has_counts=takes_exposure)) is data:
+        return parts
+    train = train._replace(y=encode(discounted.y).astype(dtype))
+    return _attach_row_values(task, Parts(train, held_out, test, data.half, *parts[4:]), discounted)
 
 
 def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:

@@ -112,7 +112,8 @@ def score_baseline(
             builder.ranks = sorted(sampled_tasks)
             sampled_tasks = {rank: builder.task(data, plan.task, rank) for rank in builder.ranks}
             cached_fits = {}
-        elif data.guards_models:  # Blended rows would weaken the baseline, and so overstate the gain.
+        elif data.guards_models or (data.can_discount_groups and not data.uses_evidence):
+            # Blended rows, or groups that pass for independent rows, would weaken the baseline and overstate the gain.
             sampled_tasks = {rank: plan.task.build(data.prepare_dataset(rank, is_alone=True)) for rank in sampled_tasks}
             cached_fits = {}
         if final_states:

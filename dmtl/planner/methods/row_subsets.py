@@ -108,7 +108,7 @@ def _make_folds(plan: Plan, design: Design, fold_count: int, folds: Labels) -> l
     ranks = get_datasets(plan).ranks
     fold_labels = [folds[list_training_rows(plan, rank)] for rank in ranks]
     subsets = [Subset("fold", design) for _ in range(fold_count)]
-    if design.has_noise and not (plan.pool.classes or plan.pool.is_nested):
+    if design.has_noise and not (plan.pool.classes or plan.pool.has_groups):
         sums = [_FoldSums(plan, rank, labels, fold_count) for rank, labels in zip(ranks, fold_labels, strict=True)]
         for fold, subset in enumerate(subsets):
             own_tasks = make_tasks_from_sums([rank_folds.sum_other_folds(fold) for rank_folds in sums], design)
@@ -221,6 +221,10 @@ def _take_rows(data: Dataset, is_train: Mask, is_test: Mask) -> Dataset:
     def split_values(values: RowValues | None) -> RowValues | None:
         return values and RowValues(values.train[is_train], values.held, values.train[is_test])
 
+    def take_groups(groups: Labels | None) -> Labels | None:
+        # A poison that adds rows leaves the groups as they are.
+        return None if groups is None else groups[np.flatnonzero(is_train) % len(groups)]
+
     return replace(
         data,
         x=data.x[is_train],
@@ -231,6 +235,6 @@ def _take_rows(data: Dataset, is_train: Mask, is_test: Mask) -> Dataset:
         origin=None,
         weights=split_values(data.weights),
         exposure=split_values(data.exposure),
-        # A poison that adds rows leaves the groups as they are.
-        groups=None if data.groups is None else data.groups[np.flatnonzero(is_train) % len(data.groups)],
+        groups=take_groups(data.groups),
+        split_groups=take_groups(data.split_groups),
     )

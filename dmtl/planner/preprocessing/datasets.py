@@ -100,6 +100,7 @@ class Datasets(ScaledRows, HashedRows):
         members: dict[str, Any] = {member.name: getattr(self, member.name) for member in fields(self)}
         members["config"] = msgspec.structs.replace(config, standardise="common", held_out=0.0)
         members["byzantine"] = {}
+        members["uses_evidence"] = True
         return _BaselineData(**members, run=weakref.proxy(self))
 
     def _queue_baseline_statistics(self) -> None:
@@ -176,7 +177,14 @@ class Datasets(ScaledRows, HashedRows):
                 data = reverse_counts(data, poison.share, rng)
             else:
                 data = poison(data, rng)
+        if self.can_discount_groups and (self.uses_evidence or is_alone):
+            data = replace(data, discounts_groups=True)
         return cast_dataset(map_features(data, features) if features else data, self.config.dtype)
+
+    @property
+    def can_discount_groups(self) -> bool:
+        """Whether a likelihood must allow for stated groups. A stream does not know the later rows of a group."""
+        return self.pool.has_groups and not (self.pool.is_nested or self.config.stream)
 
     def _prepare_with_common_test_set(self, rank: int) -> Dataset:
         """Return a rank's unpoisoned data with the test rows of all ranks. Images on one scale are prepared once."""
@@ -201,7 +209,7 @@ class Datasets(ScaledRows, HashedRows):
         A rank is in no group if its rows need special treatment, or if few other ranks have as many rows.
         """
         has_own_steps = self.config.features or self.features or self.config.start_from or self.guards_models
-        if not (has_own_steps or self.config.test_set == "common"):
+        if not (has_own_steps or self.can_discount_groups or self.config.test_set == "common"):
             batchable_ranks = [rank for rank in ranks if not (self._is_poisoned(rank) or self._has_repeats(rank))]
             for group, data in self._make_raw_batches(batchable_ranks):
                 yield group, cast_dataset(self._standardise_data(data, group[0]), self.config.dtype)

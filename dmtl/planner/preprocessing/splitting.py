@@ -59,6 +59,8 @@ class SplitRows:
     """Whether the training rows are divided into two random halves; otherwise the second one may be empty."""
     sends_models: bool = False
     """Whether the ranks send each other models or gradients, from which sums over their rows follow."""
+    uses_evidence: bool = False
+    """Whether the method learns from the likelihood how far it can trust a task's rows."""
     _withheld: dict[int, int] = field(default_factory=dict)
     """For each rank with too few rows to send a summary, the number of parameters of that summary."""
     summed_rows: dict[tuple[int, bool], Any] = field(default_factory=dict)
