@@ -26,7 +26,7 @@ def plan_within_bytes(request: Config, make_plan: Callable[[Config], Plan]) -> P
 
     Stated rounds are a further limit. A method that never sends so much keeps its usual length. The call is collective.
     """
-    budget = _parse_bytes(request.stop)
+    budget = parse_bytes(request.stop)
     request = msgspec.structs.replace(request, stop="")
     run = make_plan(request)
     rounds = 0
@@ -45,7 +45,7 @@ def plan_within_bytes(request: Config, make_plan: Callable[[Config], Plan]) -> P
     return apply_decisions(run, log, notes=(*run.notes, note), inferences=(*run.inferences, note))
 
 
-def _parse_bytes(stop: str) -> int:
+def parse_bytes(stop: str) -> int:
     """Return the budget of a criterion such as ``bytes=29kB``."""
     text = stop.partition("=")[2].strip()
     unit = next((unit for unit in _UNITS if text.endswith(unit)), "")
