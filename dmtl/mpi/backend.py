@@ -46,6 +46,7 @@ from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge
 from dmtl.formats._run_files import choose_files
 from dmtl.inputs.kinds import Kind, find_kind, tag_sentence
+from dmtl.inputs.text import join_first_items
 from dmtl.mpi import departure, stalls, watchdog
 from dmtl.mpi.collective import ElsewhereError, MpiCollective
 from dmtl.mpi.guest import get_private_comm
@@ -111,6 +112,8 @@ class MpiBackend(Connected):
         """Whether the other ranks will next wait for this one in ``gather``."""
         self.can_finalise = True
         self._have_all_begun = False
+        self._has_left_neighbour = False
+        """Whether this process has ended its last wait although a living neighbour had not finished."""
         self._save_time = inf
         """The monotonic time at which the state is saved without waiting for the vote."""
 
@@ -372,8 +375,9 @@ class MpiBackend(Connected):
         # For ``run_mpi.sh``: a fault-tolerant mpirun returns 0 if all ranks were killed, too.
         if (file := os.environ.get("DMTL_ALL_KILLED")) and (not code or hasattr(self, "notices")):
             Path(file).unlink(missing_ok=True)
-        if code == TransportError.exit_code and self._would_end_others():
-            code = 0
+        is_awaited = is_fault_tolerant() and hasattr(self, "exchange") and not self.run.is_halted
+        if is_awaited and code in (0, TransportError.exit_code):
+            code = self._choose_exit_code(code)
         if not self.can_finalise:
             exit_at_once(code)
         elif self.first or not hasattr(self, "exchange"):
@@ -384,19 +388,33 @@ class MpiBackend(Connected):
             warning = f"rank 0 has not ended within {limit:.0f} s of the others. For a slow summary, raise --patience."
             finalize(code, limit, warning if self.comm.rank == 1 else "")
 
-    def _would_end_others(self) -> bool:
-        """Return whether an exit code above 0 could kill ranks that are still running, after waiting for them.
+    def _choose_exit_code(self, code: int) -> int:
+        """Wait for the ranks that an exit code above 0 would kill, and return the code of this fault-tolerant process.
 
-        A fault-tolerant mpirun kills them at the first such code, so only the ranks that end later return one. The
-        result is False, without a wait, if the job is not fault tolerant or the run has not begun or has halted.
+        The launcher kills all ranks at the first such code. So a process returns one only if all others have finished,
+        or to end a job whose remaining ranks are frozen.
         """
-        from dmtl.mpi.shutdown import wait_for_finish
+        from dmtl.mpi.shutdown import wait_for_finish, wait_for_stragglers
 
-        if not (is_fault_tolerant() and hasattr(self, "exchange")) or self.run.is_halted:
-            return False
-        return not wait_for_finish(
-            self.notices, self.notices.other_ranks, self.plan.config.patience, self.exchange, with_lost=True
-        )
+        notices = self.notices
+        patience = self.plan.config.patience
+        if not self.first:
+            if not (code or self._has_left_neighbour):
+                return 0
+            if wait_for_finish(notices, notices.other_ranks, patience, self.exchange, with_lost=True):
+                return code
+            if 0 not in notices.find_unfinished_ranks():  # The first process ends the job after its summary.
+                return 0
+        frozen_processes = wait_for_stragglers(notices, patience, self.exchange)
+        if not self.first and 0 not in notices.find_unfinished_ranks():
+            return 0
+        if not frozen_processes:
+            return code
+        names = join_first_items([*map(self._describe_process, sorted(frozen_processes))], 8)
+        if watchdog.is_first_on_machine("frozen"):
+            text = f"the job ends without {names}, from which no answer came for a further {patience:g} s."
+            self.run.notify(text, warning=True, urgent=True)
+        return TransportError.exit_code
 
     def leave(self, states: States) -> None:
         """Wait for the ranks that still need this one, and free the MPI resources that can be freed."""
@@ -433,6 +451,8 @@ class MpiBackend(Connected):
             # So do the closing lines of the command line. In another program, the others may no longer answer.
             if self.first and self._owns_job and not self.signals.number:
                 wait_for_finish(notices, notices.other_ranks - awaited_ranks, self.plan.config.patience, exchange)
+            living_neighbours = self._neighbours - notices.find_dead_ranks()
+            self._has_left_neighbour = bool(living_neighbours & notices.find_unfinished_ranks())
             self._report_deaths()
             return False
         if self.plan.config.asynchronous and not lost_neighbours:

@@ -34,6 +34,7 @@ from typing import NamedTuple
 
 from mpi4py import MPI
 
+from dmtl.core.errors import RevokedError
 from dmtl.mpi.requests import Discard, has_ended
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import is_fault_tolerant, list_failed_ranks
@@ -110,6 +111,8 @@ class Notices:
         """The requests whose memory MPI may still read."""
         self._barrier: MPI.Request | None = None
         self._barrier_time = inf
+        self._watches_world = is_fault_tolerant() and not MPI.COMM_WORLD.Is_revoked()
+        """Whether a revoked world shows that a rank has ended the job. A program may have revoked it before."""
         self.is_given_up: Callable[[int], bool] = lambda rank: False
         """Whether a rank's neighbours have waited for it in vain, so that ``wait`` gives it only a moment to answer."""
 
@@ -157,6 +160,8 @@ class Notices:
         Returns the ranks that are still pending when the wait ends. It ends early once all of them have been silent for
         ``patience`` seconds, after ``longest`` seconds, or ``GRACE`` seconds after all ranks have reached the barrier.
         ``has_agreed`` is called only with ranks that have sent a notice, and ``progress`` is called repeatedly.
+
+        Raises RevokedError if another rank ends the job meanwhile.
         """
         start_time = last_send_time = read_waiting_clock()
         last_seen_times = dict.fromkeys(ranks, start_time)
@@ -178,6 +183,8 @@ class Notices:
             # Ranks past the barrier no longer answer, and a Byzantine rank may have made only this one ask them.
             if not pending_ranks or now - start_time > longest or now - self._test_barrier() > GRACE:
                 return set(pending_ranks)
+            if self._watches_world and MPI.COMM_WORLD.Is_revoked():
+                raise RevokedError("another rank has failed and ended the job.")
             if all(now - last_seen_times[rank] > self._limit_patience(rank, patience) for rank in pending_ranks):
                 return set(pending_ranks)
             if now - last_send_time > patience / 4:
@@ -227,6 +234,11 @@ class Notices:
             for rank in list_failed_ranks(self._comm)
             if rank not in self.peer_notices or not self.peer_notices[rank].status
         }
+
+    def find_unfinished_ranks(self) -> set[int]:
+        """Return the other ranks that have sent no notice that they have finished or failed."""
+        finished_ranks = {rank for rank, notice in self.peer_notices.items() if notice.status >= Status.FINISHED}
+        return {*self.other_ranks} - finished_ranks
 
     def close(self) -> None:
         """Free the communicator. The call is collective, so all ranks must be alive."""

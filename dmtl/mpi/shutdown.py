@@ -14,7 +14,10 @@ ranks send each other their status through ``notices``, and every wait has a tim
 * *The end with fault tolerance.* A process that leaves without MPI_Finalize looks like a dead one, and a message that
   it has sent may not be delivered any more. So a rank leaves once each of its neighbours has finished too, or is dead,
   or has been quiet for too long (``wait_for_finish``). Ranks further away matter only to the first process, which
-  reads their last events. Nobody calls MPI_Finalize, which might wait for a dead rank.
+  reads their last events. Nobody calls MPI_Finalize, which might wait for a dead rank. The launcher waits for a frozen
+  process for ever, unless another one returns an exit code above 0. The first process does that after its summary, once
+  the remaining ranks have been silent for a further patience (``wait_for_stragglers``). If the first process is itself
+  frozen or dead, the neighbours of a frozen rank do it.
 * *The end without fault tolerance.* The launcher takes a process that ends without MPI_Finalize for a failed one and
   kills the others. So all ranks meet in a barrier, and finalise together (``finish_together``). Only after a loss does
   each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
@@ -185,6 +188,20 @@ def wait_for_finish(
         lambda rank: rank not in required_ranks or notices.peer_notices[rank].status >= Status.FINISHED,
         patience=timeout,
         longest=WAIT_FACTOR * timeout,
+        progress=exchange.drain if exchange.lost else None,
+    )
+
+
+def wait_for_stragglers(notices: Notices, patience: float, exchange: Exchange) -> set[int]:
+    """Wait as long as any unfinished rank still answers, and return the living ones that have then not finished.
+
+    Each gets the whole ``patience`` to answer, even if it was given up, since it may yet write its model.
+    """
+    notices.is_given_up = lambda rank: False
+    return notices.wait(
+        notices.find_unfinished_ranks(),
+        lambda rank: notices.peer_notices[rank].status >= Status.FINISHED,
+        patience=patience or inf,
         progress=exchange.drain if exchange.lost else None,
     )
 

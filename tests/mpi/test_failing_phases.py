@@ -1,0 +1,83 @@
+"""A job ends with an exit code above 0 if one rank freezes, raises or finds its disk full, in any phase."""
+
+from itertools import product
+
+import numpy as np
+import pytest
+
+from tests.mpi.jobs import check_as_if_never_stopped, events
+from tests.support.commands import dmtl
+from tests.support.runs import final
+from tests.support.waiting import TIMEOUT
+
+pytestmark = pytest.mark.mpi
+
+RUN = ("run", "--data", "synthetic:rows=20,features=4", "--topology", "ring")
+PROGRAM = """
+import errno, signal, sys
+from dmtl.__main__ import main
+from dmtl.formats.host_files import HostFiles
+from dmtl.mpi.backend import MpiBackend
+from dmtl.mpi.launchers import detect_launcher
+from dmtl.runtime.run_files import RunFiles
+
+phase, fault, rank = sys.argv[1:4]
+del sys.argv[1:4]
+owner, name, calls_before = {
+    "planning": (MpiBackend, "finish_planning", 0),
+    "opening": (RunFiles, "open", 0),
+    "rounds": (RunFiles, "on_evaluation", 3),
+    "finishing": (RunFiles, "finish", 0),
+    "leaving": (MpiBackend, "leave", 0),
+}[phase]
+original, calls = getattr(owner, name), []
+
+def fill_disk(*arguments):
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+def fail(*arguments, **keywords):
+    calls.append(None)
+    if len(calls) > calls_before:
+        if fault == "raises":
+            raise RuntimeError("the rank fails")
+        if fault == "full":
+            HostFiles._append = fill_disk
+        else:
+            signal.raise_signal(signal.SIGSTOP if fault == "freezes" else signal.SIGKILL)
+    return original(*arguments, **keywords)
+
+if detect_launcher().rank == int(rank):
+    setattr(owner, name, fail)
+main()
+"""
+USUAL = [("rounds", "freezes", 2, True), ("finishing", "freezes", 0, True), ("finishing", "full", 2, True)]
+CASES = [
+    pytest.param(*case, marks=() if case in USUAL else pytest.mark.release)
+    for case in product(
+        ("planning", "opening", "rounds", "finishing", "leaving"), ("freezes", "raises", "full"), (0, 2), (True, False)
+    )
+    if case[:2] != ("leaving", "full")  # Nothing is written then.
+]
+
+
+@pytest.mark.parametrize(("phase", "fault", "rank", "is_tolerant"), CASES)
+def test_the_job_ends_and_fails(phase, fault, rank, is_tolerant, mpirun, request, tmp_path):
+    launcher = {"launcher": request.getfixturevalue("ulfm")} if is_tolerant else {}
+    patience = 3 if fault == "freezes" else 10 * TIMEOUT  # After an error, nobody may wait out the patience.
+    options = ("--algorithm", "diffusion", "--rounds", "8", "--patience", str(patience), "--out", str(tmp_path / "out"))
+    job = mpirun(4, "-c", PROGRAM, phase, fault, str(rank), *RUN, *options, wait=False, **launcher)
+    printed = job.communicate(timeout=TIMEOUT)[1]
+    assert job.returncode, printed
+    if is_tolerant and fault == "freezes" and phase in ("rounds", "finishing", "leaving"):
+        assert all(events(tmp_path / "out", other)[-1]["event"] == "end" for other in {0, 1, 2, 3} - {rank})
+        assert f"the job ends without rank {rank}" in printed
+
+
+def test_a_plain_job_that_lost_a_rank_resumes_to_the_undisturbed_models(mpirun, tmp_path):
+    options = ("--algorithm", "diffusion", "--rounds", "60", "--eval-every", "12", "--out", str(tmp_path))
+    job = mpirun(3, "-c", PROGRAM, "rounds", "dies", "1", *RUN, *options, wait=False)
+    job.communicate(timeout=TIMEOUT)
+    assert job.returncode
+    assert dmtl("run", "--resume", str(tmp_path)).code == 0
+    check_as_if_never_stopped(tmp_path)
+    assert np.any(final(tmp_path, 1)["model.x"])
