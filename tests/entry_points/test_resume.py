@@ -184,7 +184,7 @@ def test_the_latest_round_that_all_ranks_have_is_used(killed, uninterrupted):
 def test_ranks_without_the_common_round_are_named(killed):
     for path in killed.glob("rank-0003.ckpt-*"):
         path.unlink()
-    done = dmtl("run", "--resume", "killed")
+    done = dmtl("run", "--resume", "killed", "--force")
     assert done.code == 0, done.stderr
     assert "no round was saved by all ranks: rank 3 from its own round 0\n" in done.stderr
     for path in unpacked(killed).glob("rank-0001*.npz"):

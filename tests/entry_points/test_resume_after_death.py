@@ -36,7 +36,7 @@ def saved_in(folder: Path, rounds: list[list[int]], *flags: str) -> Path:
 
 def test_a_survivor_whose_only_state_is_later_than_that_of_most_keeps_it(tmp_path):
     folder = saved_in(tmp_path / "out", [[10], [10], [30], [20]], "--algorithm", "local")
-    done = dmtl("run", "--resume", str(folder), "--rounds", "600")
+    done = dmtl("run", "--resume", str(folder), "--rounds", "600", "--force")
     assert "rank 2 from its own round 30, rank 3 from its own round 20" in done.stderr
     for rank, rounds in ((0, 600), (2, 620), (3, 610)):
         assert dmtl(*RUN, "--algorithm", "local", "--rounds", str(rounds), "--out", str(tmp_path / str(rank))).code == 0
@@ -60,6 +60,7 @@ def test_survivors_do_not_go_back_to_the_last_checkpoint_of_the_dead(tmp_path, l
 def test_states_of_different_rounds_are_refused_where_ranks_cannot_start_again(tmp_path):
     flags = ("--algorithm", "gradient-tracking", "--compress", "bfloat16")
     folder = saved_in(tmp_path / "out", [[30], [10], [30], [30]], *flags)
+    (folder / format_loss_marker_name(0)).touch()
     done = dmtl("run", "--resume", str(folder))
     assert done.code == 5
     assert "no round was saved by all ranks, and 'gradient-tracking' needs" in done.stderr
