@@ -55,6 +55,8 @@ This suffices for about four correct digits.
 """
 TUNING_ROUNDS_FACTOR = 5
 """The factor by which tuning raises the limit on the rounds, for each fold."""
+MIN_ROUNDS_AFTER_FAULT = 100
+"""The fewest rounds that follow the last attack, split or join, unless the whole run would otherwise be shorter."""
 _STREAM_REASON = "the run ends with the longest stream."
 _RESILIENT_MTL = "dmtl.algorithms.online.resilient_mtl:ResilientMTL"
 
@@ -114,10 +116,16 @@ def decide_relay_rounds(plan: Plan, requested_rounds: int, needed_rounds: int) -
 def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
     """Let the ranks agree on the length of a run that has no requested length and no stopping criterion.
 
-    A stream ends with its last training row. A method with a length of its own leaves the plan unchanged.
+    A stream ends with its last training row. A method with a length of its own keeps it, unless an attack, a split or a
+    join comes too late for that.
 
     The plan also records the round at which the last third of the training begins. The call is collective.
     """
+    return _extend_past_faults(_agree_on_length(plan, facts))
+
+
+def _agree_on_length(plan: Plan, facts: RunFacts) -> Plan:
+    """Return the plan with the length that its method needs, whatever events are scheduled."""
     log = get_decision_log(plan)
     config = plan.config
     if config.tune and (length := config.planning.trial_rounds) and not _has_total_rounds(log.request):
@@ -142,21 +150,47 @@ def agree_on_rounds(plan: Plan, facts: RunFacts) -> Plan:
     return apply_decisions(plan, log, last_third=tuning_rounds + 2 * training_rounds // 3)
 
 
+def _extend_past_faults(plan: Plan) -> Plan:
+    """Lengthen a run without a requested length, so that it goes on well beyond its last scheduled event.
+
+    After that event the run has its whole planned length again, or at least as many rounds as before the event and no
+    fewer than ``MIN_ROUNDS_AFTER_FAULT``. An event beyond ``MAX_RUN_ROUNDS`` is one that shall never happen.
+    """
+    log = get_decision_log(plan)
+    config = plan.config
+    if log.request.rounds or config.stream or config.stop or not plan.method._sharing.has_messages:
+        return plan
+    event_rounds = [round for _, _, round in _list_faults(plan)] + [split.end for split in plan.conditions.splits]
+    last_event = max((round for round in event_rounds if round <= MAX_RUN_ROUNDS), default=0)
+    later_rounds = min(config.rounds, max(last_event, MIN_ROUNDS_AFTER_FAULT))
+    if last_event + later_rounds <= config.rounds:
+        return plan
+    reason = f"the run goes on for {later_rounds} rounds after the last scheduled event, in round {last_event}."
+    log = log.decide("rounds", last_event + later_rounds, reason, revises=True)
+    last_third = max(plan.last_third, last_event + 2 * later_rounds // 3) if plan.last_third else 0
+    return apply_decisions(plan, log, last_third=last_third)
+
+
 def warn_of_late_faults(plan: Plan) -> list[str]:
     """Return a warning for each attack, split and join that lies after the last round of a method with messages."""
     rounds = plan.config.rounds
+    advice = "Give an earlier round."
+    return [
+        add_remedy(f"{event} in round {round}, but the last round is {rounds - 1}.", Change.ATTACK, advice, kind)
+        for kind, event, round in dict.fromkeys(_list_faults(plan))
+        if round >= rounds > 0 and plan.method._sharing.has_messages
+    ]
+
+
+def _list_faults(plan: Plan) -> list[tuple[Kind, str, int]]:
+    """Return each attack, split and join as the kind of its warning, a clause, and the round in which it begins."""
     faults = [
         (Kind.OTHER if group.poison else Kind.POWERLESS, "the attack begins", find_first_attack_round(group.attack))
         for group in plan.config.byzantine
     ]
     faults += [(Kind.OTHER, "the split begins", split.first) for split in plan.conditions.splits]
     faults += [(Kind.OTHER, f"rank {rank} joins", round) for rank, round in plan.conditions.joins.items()]
-    advice = "Give an earlier round."
-    return [
-        add_remedy(f"{event} in round {round}, but the last round is {rounds - 1}.", Change.ATTACK, advice, kind)
-        for kind, event, round in dict.fromkeys(faults)
-        if round >= rounds > 0 and plan.method._sharing.has_messages
-    ]
+    return faults
 
 
 def _count_longest_stream(plan: Plan, facts: RunFacts) -> int:
