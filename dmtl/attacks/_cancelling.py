@@ -13,6 +13,7 @@ from typing import Any, cast
 import numpy as np
 
 from dmtl.core.channel import Channel, ChannelState
+from dmtl.core.inheritance import find_update_owner
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.mailbox import load_inbox, make_inbox
 from dmtl.core.node import Node
@@ -41,7 +42,8 @@ def _find_strength(attack: Any, round: int | None) -> float | None:
     """
     if is_instance_of(attack, "dmtl.attacks.sleeper:Sleeper"):
         return _find_strength(attack.inner, round) if round is None or attack.is_attack_round(round) else None
-    kind = f"{type(attack).__module__}:{type(attack).__name__}"  # A subclass may send something else.
+    owner = find_update_owner(type(attack))  # A subclass may send something else.
+    kind = f"{owner.__module__}:{owner.__name__}"
     if kind == "dmtl.attacks.dissensus:Dissensus":
         return cast(float, attack.eps)
     return 1.0 if kind == "dmtl.attacks.isolation:Isolation" else None

@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 
 from dmtl.core._component import Component, default
 from dmtl.core.arrays import Mat, Vec
+from dmtl.core.inheritance import find_update_owner
 from dmtl.core.messages import Mixed, View
 from dmtl.core.task import Task
 
@@ -75,7 +76,7 @@ class _Rule(Component, ABC):
         """
         capacity = self.capacity(neighbours)
         # Nothing is known of how a rule of the user's adapts to fewer rows, unless it bounds any number of attackers.
-        is_known = type(self).__module__.startswith("dmtl.screens.") or capacity >= neighbours
+        is_known = find_update_owner(type(self)).__module__.startswith("dmtl.screens.") or capacity >= neighbours
         is_enough = rows >= self.least_neighbours() and self.capacity(rows) >= min(capacity, suspects)
         return rows == neighbours or (is_known and is_enough)
 

@@ -57,6 +57,7 @@ from dmtl.planner.stages.network import Byzantine
 from dmtl.planner.stages.situation import RunFacts
 from dmtl.planner.stages.task_level import warn_of_task_level_columns
 from dmtl.settings.config import Config, Planning, resolve_scales
+from dmtl.settings.registry import BUILTIN
 from dmtl.settings.specs import complete_spec, describe_as_spec, describe_screen, make_from_spec, make_screen
 from dmtl.settings.translation import is_method_open
 
@@ -155,6 +156,10 @@ def _make_plan(
         return plan_within_bytes(request, lambda config: _make_plan(config, ranks, collective, tasks, caller))
     method = make_from_spec("algorithm", request.algorithm)
     log = DecisionLog(request, resolve_scales(request))
+    if request.task and request.task["name"] not in BUILTIN["task"]:
+        from dmtl.planner.choices.inherited_loss import decide_inherited_loss  # Other runs need not load it.
+
+        log = decide_inherited_loss(log)
     if not (is_open := is_method_open(request.algorithm)):
         log, method = decide_screened_form(log, method)
     log = decide_attack(log, method)

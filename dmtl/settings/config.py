@@ -22,6 +22,7 @@ from dmtl.settings.settings import DEFAULTS, SPEC_KEYS, apply_overrides, mark_st
 from dmtl.settings.shorthands import make_unknown_setting_error
 from dmtl.settings.specs import MAX_INTEGER, Spec
 from dmtl.settings.translation import is_method_open, translate_components
+from dmtl.settings.user_code import is_import_path
 
 S = TypeVar("S", bound=msgspec.Struct)
 
@@ -97,6 +98,8 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """Whether a stream takes no models from ``--start-from``, because 'auto' has chosen its method."""
     estimated_strengths: tuple[tuple[str, float], ...] = ()
     """The strengths that were estimated from rows of Byzantine ranks too, with their values. The twin has its own."""
+    has_open_dtype: bool = False
+    """Whether ``dtype`` is a default that depends on the class of the user's loss, which only the planner imports."""
     has_unstated_scales: bool = False
     """Whether the planner has filled in ``truthful_scales`` without any Byzantine rank, so that no digest names it."""
 
@@ -367,6 +370,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         if self.dtype == "auto":
             is_neural = (self.task or {}).get("name") in NEURAL_LOSSES
             msgspec.structs.force_setattr(self, "dtype", "float32" if is_neural else "float64")
+            if self.task and is_import_path(self.task["name"]):
+                planning = msgspec.structs.replace(self.planning, has_open_dtype=True)
+                msgspec.structs.force_setattr(self, "planning", planning)
         for key in _NON_NEGATIVE_KEYS:
             if not getattr(self, key) >= 0:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It must be at least 0.")

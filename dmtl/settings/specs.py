@@ -231,15 +231,22 @@ def describe_as_spec(kind: str, component: Any) -> Spec:
     return {"name": name, **{key: _describe_value(value) for key, value in values.items()}}
 
 
-def find_builtin_method(method: Method | Spec) -> str:
-    """Return the name of the nearest built-in method among a method's class and its bases, or an empty string.
+def find_builtin(kind: str, component: Any) -> str:
+    """Return the name of the nearest built-in component among a component's class and its bases, or an empty string.
 
-    A spec must be the user's request, because the class in a planned one need not be importable.
+    The component may be a spec of the user's request, but no planned one, whose class need not be importable.
     """
-    method = method.component if isinstance(method, Given) else method
-    method_class = find_component("algorithm", method["name"]) if isinstance(method, dict) else type(method)
-    paths = (f"{base.__module__}:{base.__qualname__}" for base in method_class.__mro__)
-    return next((name for path in paths for name, own_path in BUILTIN["algorithm"].items() if own_path == path), "")
+    component = component.component if isinstance(component, Given) else component
+    if isinstance(component, dict):
+        component = find_component(kind, component["name"])
+    cls = component if isinstance(component, type) else type(component)
+    paths = (f"{base.__module__}:{base.__qualname__}" for base in cls.__mro__)
+    return next((name for path in paths for name, own_path in BUILTIN[kind].items() if own_path == path), "")
+
+
+def find_builtin_method(method: Method | Spec) -> str:
+    """Return the name of the built-in method that a method is or inherits from, or an empty string."""
+    return find_builtin("algorithm", method)
 
 
 def _describe_value(value: Any) -> Any:

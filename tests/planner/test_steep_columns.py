@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import pickle
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from unittest import mock
 
 import numpy as np
@@ -11,7 +12,7 @@ import pytest
 from scipy import sparse
 
 import dmtl
-from dmtl.algorithms.one_model.diffusion import Diffusion
+from dmtl.algorithms.one_model.diffusion import Diffusion, State
 from dmtl.cli.check import build_check_sections
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics, compute_pooled_scale, compute_statistics
@@ -74,7 +75,7 @@ def get_method(planned, rank=0):
 
 def list_steps(planned, rank):
     method = get_method(planned, rank)
-    return method.step_size * getattr(method, "shares", np.ones(6))
+    return method.step_size * getattr(method, "column_shares", np.ones(6))
 
 
 def test_check_lists_the_steps_that_the_columns_take(table):
@@ -101,6 +102,39 @@ def test_a_rare_value_neither_slows_the_run_nor_moves_its_minimiser(table):
         assert train(table(rounds=300)).summary()["loss"].mean() > 1.5 * least_losses.mean()
 
 
+@dataclass(frozen=True)
+class OwnDiffusion(dmtl.Algorithm):
+    step_size: float | None = None
+    radius: float = np.inf
+    consensus = True
+    common_step = True
+
+    def init(self, x0, task, view):
+        gradient = np.clip(task.grad(x0), -self.radius, self.radius)
+        return State(x0, x0 - self.step_size * gradient, np.zeros(0))
+
+    def send(self, state, view):
+        return (state.psi,)
+
+    def step(self, state, inbox, mix, task, view):
+        return self.init(mix(), task, view)
+
+
+def test_a_users_diffusion_takes_the_same_steps_unless_it_clips_its_gradients(table):
+    expected = train(table(rounds=10)).models
+    np.testing.assert_array_equal(train(table(rounds=10, algorithm=OwnDiffusion())).models, expected)
+    assert not hasattr(get_method(plan(table(algorithm=OwnDiffusion(radius=1e3)))), "column_shares")
+    method = get_method(plan(table()))
+    assert pickle.loads(pickle.dumps(method)) == method
+
+
+@pytest.mark.parametrize("method", ["fedavg-gossip", "local-gossip", "local-tracking", "scaffold-gossip"])
+def test_methods_with_local_steps_gain_too(table, method):
+    losses = train(table(rounds=30, algorithm=method)).summary()["loss"]
+    with take_plain_steps():
+        assert losses.mean() < 0.7 * train(table(rounds=30, algorithm=method)).summary()["loss"].mean()
+
+
 def test_the_longer_step_does_not_diverge_on_single_rows(table):
     losses = train(table(loss="least-squares:batch=1", topology="ring", rounds=200)).summary()["loss"]
     assert losses.median() < 0.3
@@ -118,7 +152,9 @@ def test_huge_values_against_the_trend_give_no_wild_model(table):
         pytest.param({"value": 0.0}, id="no steep column"),
         pytest.param({"rows": 30}, id="most rows of a site are large"),
         pytest.param({"algorithm": "diffusion:step_size=0.0001"}, id="a stated step"),
-        pytest.param({"algorithm": "fedavg-gossip"}, id="another method"),
+        pytest.param({"algorithm": "ditto"}, id="personal models"),
+        pytest.param({"algorithm": "fedavg-gossip:optimizer=adam"}, id="Adam"),
+        pytest.param({"algorithm": "fedavg-gossip:weight_decay=0.1"}, id="weight decay"),
         pytest.param({"standardise": "none"}, id="another scale"),
         pytest.param({"features": "polynomial"}, id="a feature map"),
         pytest.param({"screen": "median"}, id="no gain"),
@@ -128,7 +164,7 @@ def test_other_runs_keep_their_method(table, settings):
     method = get_method(plan(table(**settings)))
     with take_plain_steps():
         assert method == get_method(plan(table(**settings)))
-    assert not hasattr(method, "shares")
+    assert not hasattr(method, "column_shares")
 
 
 def test_a_site_that_is_large_in_all_columns_has_no_steep_one(tmp_path):
@@ -244,12 +280,12 @@ def test_the_pooled_scale_voids_the_guarantee_and_the_check_says_whom_it_trusts(
 @pytest.mark.parametrize(
     ("settings", "is_advised"),
     [
-        ({"algorithm": "fedavg-gossip"}, True),
+        ({"algorithm": "ditto"}, True),
         ({"rows": ROWS}, True),
         ({}, False),
         ({"rows": ROWS, "byzantine": [3]}, False),
         ({"value": 3.0, "rows": ROWS}, False),
-        ({"algorithm": "fedavg-gossip", "standardise": "pooled"}, False),
+        ({"algorithm": "ditto", "standardise": "pooled"}, False),
         ({"algorithm": "diffusion:step_size=0.0001"}, False),
     ],
 )

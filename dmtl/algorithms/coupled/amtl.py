@@ -8,6 +8,7 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core.checks import check_at_least, check_positive_share
 from dmtl.core.errors import ConfigError
@@ -28,7 +29,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class AMTL(Algorithm[State]):
+class AMTL(Algorithm[State], Estimated):
     r"""Asynchronous steps on the objective of 'laplacian'; for the trace norm of the AMTL paper use 'trace-norm'.
 
     This method takes only the relaxed and dynamic steps from Baytas et al. Their method for non-smooth penalties is
@@ -78,6 +79,10 @@ class AMTL(Algorithm[State]):
         check_positive_share("amtl", "relaxation", self.relaxation)
         if self.staleness < 0:
             raise ConfigError(f"'amtl' has staleness={self.staleness}. It must be at least 0; 0 sets no limit.")
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return prior.match_laplacian()
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without delays."""

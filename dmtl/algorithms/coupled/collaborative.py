@@ -12,6 +12,7 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
+from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
 from dmtl.algorithms.one_model.pairwise_gossip import propose_partner
 from dmtl.core._newton import choose_tolerance
@@ -34,7 +35,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Collaborative(Algorithm[State]):
+class Collaborative(Algorithm[State], Estimated):
     r"""Collaborative learning (CL-ADMM): each rank learns its model and copies of its neighbours', by local solves.
 
     Problem: min over X of sum_k D_k c_k f_k(x_k) + (strength / 2) sum_{edges kl} S_kl |x_k - x_l|^2, that of

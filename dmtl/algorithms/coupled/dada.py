@@ -9,6 +9,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
 from dmtl.core._batched.values import each
 from dmtl.core.checks import check_positive
@@ -33,7 +34,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Dada(Algorithm[State]):
+class Dada(Algorithm[State], Estimated):
     r"""Dada: personalised models and the weights of the graph between them, learned in turns.
 
     Problem: min over X and S >= 0 on the edges of the graph of J(X, S) = sum_k d_k c_k f_k(x_k) + (strength / 2)

@@ -10,6 +10,7 @@ from typing import ClassVar, Literal, NamedTuple, cast, get_args
 import numpy as np
 
 from dmtl.algorithms.common._momentum import estimate_rate, extrapolate
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import SOLVER, Accelerable, Accelerated, can_take_proximal_steps
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core._batched.values import number
@@ -43,7 +44,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Laplacian(Accelerated[State], Accelerable):
+class Laplacian(Accelerated[State], Accelerable, Estimated):
     r"""Multi-task learning with a Laplacian regulariser: each rank its own model, close to those of its neighbours.
 
     Problem: min sum_k f_k(x_k) + (strength / 2) sum_{edges kl} w_kl a_kl |x_k - x_l|^2. Here w are the symmetric mixing
@@ -114,6 +115,10 @@ class Laplacian(Accelerated[State], Accelerable):
             raise ConfigError(
                 "'laplacian' has strength=auto, which takes no gradient steps. Leave out step_size and solver."
             )
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return prior.match_laplacian()
 
     @property
     def _fixed_strength(self) -> float:

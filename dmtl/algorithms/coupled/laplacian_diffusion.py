@@ -9,6 +9,7 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.coupled._couplings import apply_edge_weights, find_max_edge_weight
 from dmtl.core._needs import Payload
 from dmtl.core.checks import check_non_negative
@@ -33,7 +34,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class LaplacianDiffusion(Algorithm[State]):
+class LaplacianDiffusion(Algorithm[State], Estimated):
     r"""Multitask diffusion with a graph regulariser: adapt first, then combine, by the Laplacian or a polynomial of it.
 
     Problem: min over X = [x_1 .. x_n] of sum_k f_k(x_k) + (strength / 2) <X, r(L) X>, where r(L) = c_1 L + c_2 L^2 + ..
@@ -83,6 +84,10 @@ class LaplacianDiffusion(Algorithm[State]):
                 f"'laplacian-diffusion' has polynomial={self.polynomial!r}. Give the coefficients of L, L^2 .., at "
                 f"least 0, the last one above 0, with spaces between them: '1', '0 1'."
             )
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return prior.match_laplacian()
 
     @property
     def alternates(self) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, fields
 from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
@@ -158,6 +158,11 @@ class Local(Algorithm[State | AdamState]):
         return State(
             Training(self.step_size, 1, steps, self.momentum or 0.0, decay).train_model(state.x, task, view, 0)
         )
+
+
+def has_no_settings(method: Method) -> bool:
+    """Return whether a method is 'local', or a subclass of it, with the default of every setting of 'local'."""
+    return isinstance(method, Local) and all(getattr(method, field.name) == field.default for field in fields(Local))
 
 
 def is_plain_local(method: Method) -> bool:

@@ -7,11 +7,13 @@ and so resists a false force in directions that the rows leave undetermined.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from math import sqrt
 from typing import Any, ClassVar, NamedTuple, SupportsIndex, cast
 
 import numpy as np
 
 from dmtl.algorithms.common.ball import project_onto_ball, project_onto_balls
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.coupled._couplings import find_max_edge_weight
 from dmtl.core._component import reduce_with_default
@@ -35,7 +37,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class NetworkLasso(Algorithm[State], BoundedForce):
+class NetworkLasso(Algorithm[State], BoundedForce, Estimated):
     r"""Network lasso: each rank its own model, neighbours' models fused where the data allow it; exact primal-dual.
 
     Problem: min sum_k f_k(x_k) + strength sum_{edges kl} a_kl |x_k - x_l|_2, a the graph's edge weights (1 if none).
@@ -91,6 +93,12 @@ class NetworkLasso(Algorithm[State], BoundedForce):
         if not self.sigma > 0:
             raise ConfigError(f"'network-lasso' has sigma={self.sigma}. It must be above 0.")
         check_at_least("network-lasso", "guard", self.guard, 0, "a number of neighbours")
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        # The forces of the neighbours point to the centre at about 45 degrees.
+        strength = sqrt(2) * prior.pull * prior.distance / prior.degree
+        return {"strength": min(strength, self.strength)}  # It is also the force of an attacker.
 
     def defended(self, screened: bool, byzantine: int) -> NetworkLasso:
         """Return the method with a guard against ``byzantine`` neighbours, unless the user has set ``guard``."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar, NamedTuple
 
+from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.local_steps.steps import (
     check_training,
     choose_common_step_size,
@@ -29,7 +30,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Ditto(AdaptThenCombine[State]):
+class Ditto(AdaptThenCombine[State], Estimated):
     r"""Ditto by gossip: all ranks learn a shared model, and each a personal one that stays near it.
 
     Problem: min over v_k of f_k(v_k) + strength / 2 |v_k - w|^2 for each rank k, w the shared model of 'fedavg-gossip'.

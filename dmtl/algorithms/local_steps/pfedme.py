@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.local_steps.steps import check_training, make_proximal_gradient, run_sgd
 from dmtl.core.checks import check_at_least, check_non_negative
 from dmtl.core.errors import ConfigError
@@ -22,7 +23,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class PFedMe(Algorithm[State]):
+class PFedMe(Algorithm[State], Estimated):
     r"""pFedMe by gossip: each rank its own model, close to a common centre that moves towards all of them.
 
     Problem: min over w of sum_k F_k(w), F_k(w) = min over theta of f_k(theta) + strength / 2 |theta - w|^2, the Moreau

@@ -110,13 +110,9 @@ class Diffusion(AdaptThenCombine[State]):
         gradient = task.grad(x, view.batch(ahead))
         if self.momentum:
             gradient = m = self.momentum * m + (1 - self.momentum) * gradient
-        psi = self._scale_gradient(gradient, mu)
+        psi = mu * gradient
         # Subtract in place if possible, because a neural network's parameters are a rank's largest array.
         return State(x, np.subtract(x, psi, out=psi if psi.dtype == x.dtype else None), m)
-
-    def _scale_gradient(self, gradient: Vec, step_size: float) -> Vec:
-        """Return the step, as a new array."""
-        return step_size * gradient
 
     def _init_momentum(self, x: Vec, task: Task, view: View) -> Vec:
         """Return the initial moving average, which is the first gradient, or an empty vector without momentum."""

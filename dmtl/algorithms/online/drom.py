@@ -119,7 +119,7 @@ class DROM(GraphMethod):
 
     def _decide_settings(self, run: MethodFacts) -> list[Decision]:
         """On a stream, turn the default step size into a limit."""
-        if not (run.stream_rounds and run.is_open("step_size") and type(self) is DROM):
+        if not (run.stream_rounds and run.is_open("step_size")):
             return []
         reason = "'drom' shortens the steps that would overshoot on their rows."
         return [Decision(METHOD_PREFIX + "step_size", f"<={DROM().step_size}", reason, Notice.NOTE)]

@@ -182,9 +182,9 @@ class ResilientMTL(Algorithm[State]):
 
         The rank's own model has been fitted to all rows that are not held out, and beats every neighbour on them.
 
-        A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
+        A task without a table of rows may draw fresh ones.
         """
-        if type(self) is not ResilientMTL or self.rule != "loss":
+        if self.rule != "loss":
             return []
         if run.stream_rounds:
             length = min(run.rounds or maxsize, run.stream_rounds)

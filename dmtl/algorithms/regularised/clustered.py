@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Formed, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
@@ -69,7 +70,7 @@ class ClusteredMTL(Screenable, Formed):
 
 
 @dataclass(frozen=True, slots=True)
-class Hierarchical(Screenable):
+class Hierarchical(Screenable, Estimated):
     """Hierarchical multi-task learning: a known taxonomy of tasks, each group with a common part.
 
     Problem: min of sum_t f_t(w_t) + own/2 sum_t |u_t|^2 + group/2 sum_g |u_g|^2 + common/2 |u_0|^2, where
@@ -104,6 +105,10 @@ class Hierarchical(Screenable):
 
     def __post_init__(self) -> None:
         self._make_penalty()
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return {"own": prior.own, "group": min(prior.own, 2 * prior.common), "common": 2 * prior.common}
 
     def _bind_unscreened(self, info: GraphInfo) -> Replicated:
         return make_replicated("hierarchical", self._make_penalty(), info)

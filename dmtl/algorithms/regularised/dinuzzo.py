@@ -11,6 +11,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.symmetric import from_triangle, to_triangle
@@ -40,7 +41,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Dinuzzo(GraphMethod):
+class Dinuzzo(GraphMethod, Estimated):
     """Client-server multi-task learning without its server: a common function and one of each task, in one shot.
 
     Problem: min over w and v_1 .. v_T of sum_t f_t(w + v_t) + strength / 2 (|w|^2 / a + sum_t |v_t|^2 / (1 - a)), a the
@@ -79,6 +80,10 @@ class Dinuzzo(GraphMethod):
         check_positive("dinuzzo", "strength", self.strength)
         check_share("dinuzzo", "share", self.share)
         check_at_least("dinuzzo", "steps", self.steps, 1, "a number of averages")
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return {"strength": prior.pull * (1 - self.share)}
 
     def on_graph(self, info: GraphInfo) -> MixedEffect:
         """Return the algorithm for that graph."""

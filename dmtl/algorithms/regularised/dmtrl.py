@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common._momentum import estimate_rate, extrapolate
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Accelerable, Accelerated, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.penalties.penalty import Penalty
@@ -60,7 +61,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
+class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable, Estimated):
     r"""Distributed multi-task relationship learning without a server: ranks exchange models and keep their duals.
 
     Problem: P(W) = sum_t f_t(w_t) + strength/2 tr(W K W'), K = L_a + delta I, a the graph's edge weights (1 if none);
@@ -112,6 +113,12 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         check_solver("dmtrl", self.solver)
         check_positive("dmtrl", "sigma", self.sigma)
         check_choice("dmtrl", "relations", self.relations, ("graph", "learned"))
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        if self.relations == "learned":
+            return prior.match_learnt_relations(self.delta)
+        return prior.match_graph(self.delta)
 
     def _make_penalty(self) -> Relationship:
         return Relationship(self.strength, self.strength * self.delta)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Accelerable, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
@@ -17,7 +18,7 @@ from dmtl.core.types import Needs
 
 
 @dataclass(frozen=True, slots=True)
-class MeanRegularised(Screenable, Accelerable):
+class MeanRegularised(Screenable, Accelerable, Estimated):
     """Mean-regularised tasks: each rank its own model, close to the mean of all ranks' models; on a graph.
 
     Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + strength / 2 sum_t |w_t - mean|^2. The mean is taken over all
@@ -51,6 +52,10 @@ class MeanRegularised(Screenable, Accelerable):
         check_non_negative("mean-regularised", "strength", self.strength, "a weight")
         check_solver("mean-regularised", self.solver)
         check_engine("mean-regularised", self.engine, self._make_penalty())
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return {"strength": prior.own}
 
     @property
     def accelerated(self) -> bool:

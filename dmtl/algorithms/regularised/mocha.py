@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.forces import Capped, compute_radii
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.local_steps.steps import MOST_STEPS
@@ -52,7 +53,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class MOCHA(Coupled[State], Capped, GraphMethod):
+class MOCHA(Coupled[State], Capped, GraphMethod, Estimated):
     r"""MOCHA without a server: related tasks, each solved on its own dual as far as time allows; ranks may drop out.
 
     Problem: min P(W) = sum_t f_t(w_t) + strength/2 tr(W K W'), K = L_a + delta I, a the graph's edge weights (1 if
@@ -137,6 +138,12 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
                 "'mocha' has relations=learned, whose exact sums take neither a cap nor a screen. Leave these out, or "
                 "use relations=graph."
             )
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        if self.relations == "learned":
+            return prior.match_learnt_relations(self.delta, trace=prior.task_count)
+        return prior.match_graph(self.delta)
 
     def on_graph(self, info: GraphInfo) -> MOCHA | DualAlternating:
         """Return the method itself for relations=graph, or else ADMM with dual local steps for learned relations."""

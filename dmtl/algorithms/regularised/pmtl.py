@@ -8,6 +8,7 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._momentum import update_momentum
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.consensus.roots import compute_averaging_roots
 from dmtl.algorithms.regularised._precision import Precision, check_precision
@@ -45,7 +46,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class PMTL(GraphMethod):
+class PMTL(GraphMethod, Estimated):
     r"""Parallel multi-task learning without a server: accelerated gradients on the dual of all tasks.
 
     Problem: min over W of sum_t f_t(w_t) + strength/2 tr(W K W'), K = L_a + delta I, a the graph's edge weights (1 if
@@ -89,6 +90,10 @@ class PMTL(GraphMethod):
 
     def __post_init__(self) -> None:
         check_precision("pmtl", self.strength, self.delta)
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return prior.match_graph(self.delta)
 
     def on_graph(self, info: GraphInfo) -> Solving:
         """Return the algorithm for that graph. Raise ConfigError unless all edge weights are above 0."""

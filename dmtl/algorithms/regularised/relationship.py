@@ -12,6 +12,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Accelerated, Formed, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
@@ -41,7 +42,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Relationship(Screenable, Formed):
+class Relationship(Screenable, Formed, Estimated):
     """Multi-task relationship learning (MTRL): learns the covariance of the tasks together with the models.
 
     Problem: min over W and Omega of sum_t f_t(w_t) + ridge/2 |W|_F^2 + strength/2 tr(W Omega^-1 W'), Omega >= 0 with
@@ -87,6 +88,10 @@ class Relationship(Screenable, Formed):
     def __post_init__(self) -> None:
         check_solver("relationship", self.solver)
         check_form("relationship", self._make_penalty(), self.form, self.engine)
+
+    def match_prior(self, prior: TaskPrior) -> dict[str, float]:
+        """Return the settings with which the penalty is closest to the prior."""
+        return prior.match_learnt_relations(0.0)
 
     def _make_penalty(self) -> Penalty:
         return Penalty(self.strength, self.ridge)

@@ -242,8 +242,8 @@ class NodeFactory:
         return self._by_smoothness[smoothness]
 
     def _apply_column_steps(self, task: LinearTask, own_smoothness: float, factors: Vec) -> Algorithm[Any]:
-        """Return 'diffusion' with a longer default step in the columns that are not steep."""
-        from dmtl.algorithms.one_model._column_diffusion import ColumnDiffusion  # Other runs need not load it.
+        """Return the method with a longer default step in the columns that are not steep."""
+        from dmtl.algorithms.common.column_steps import add_column_steps  # Other runs need not load it.
 
         common_smoothness = self._agree_on_smoothness(self._constants.shrunken)
         min_share = common_smoothness / self._smoothness
@@ -254,10 +254,8 @@ class NodeFactory:
             column_count = task.parts.train.x.shape[1]
             shares = np.append(np.maximum(factors, min_share), np.ones(column_count - len(factors)))
             shares = np.repeat(shares, task.dim // column_count).astype(self.config.dtype)
-            momentum = cast(Any, self.algorithm).momentum
-            self._by_smoothness[smoothness] = ColumnDiffusion(
-                self.config.planning.step_factor / smoothness, momentum, shares=shares
-            )
+            method = self.algorithm.with_smoothness(smoothness / self.config.planning.step_factor)
+            self._by_smoothness[smoothness] = add_column_steps(method, shares)
         return self._by_smoothness[smoothness]
 
     @cached_property
@@ -266,7 +264,12 @@ class NodeFactory:
         constants = self.constants()
         max_smoothness = self._agree_on_smoothness(constants.plain) / _MIN_COLUMN_GAIN
         has_gain = constants.shrunken and 0 < self._agree_on_smoothness(constants.shrunken) < max_smoothness
-        return constants if has_gain else Constants(constants.plain)
+        if has_gain:
+            from dmtl.planner.checks.step_scale import allows_column_steps  # Other runs need not load it.
+
+            if allows_column_steps(self.algorithm, self.info.topology):
+                return constants
+        return Constants(constants.plain)
 
     @cached_property
     def _smoothness(self) -> float:

@@ -24,7 +24,7 @@ from dmtl.planner.common.termination import count_steps_to_converge
 from dmtl.planner.preprocessing.datasets import Datasets
 from dmtl.planner.stages.data import GivenTasks
 from dmtl.settings.config import Config
-from dmtl.settings.specs import describe_as_spec, find_builtin_method
+from dmtl.settings.specs import describe_as_spec
 from dmtl.tasks.linear import compute_shrunken_smoothness
 
 
@@ -101,13 +101,10 @@ class RankTasks:
         return Constants(plain, shrunken[0] if shrunken else (), factors)
 
     def _has_column_steps(self, method: Method) -> bool:
-        """Return whether the method may take a different step in each column; see ``_column_diffusion``."""
+        """Return whether the method may take a different step in each column; see ``column_steps``."""
         config = self.config
-        if find_builtin_method(method) != "diffusion":
-            return False
-        from dmtl.algorithms.one_model.diffusion import Diffusion  # Other methods need not load it.
-
-        is_default = type(method) is Diffusion and method.step_size is None and not (config.stream or config.private)
+        has_common_step = method.consensus and getattr(method, "common_step", False)
+        is_default = has_common_step and method.step_size is None and not (config.stream or config.private)
         is_linear = (config.task or {}).get("name") in LINEAR_LOSSES
         return is_default and is_linear
 

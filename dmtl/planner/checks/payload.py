@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.core._needs import Payload
+from dmtl.core.inheritance import keeps_update
 from dmtl.core.mailbox import make_inbox
 from dmtl.core.node import Node
 from dmtl.core.types import Algorithm, Mat, Method, Mixed, Needs, Screen, Task, Vec, View
@@ -57,7 +58,7 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     """Return the kind of vectors that a method sends at the optimum of a trial task, among identical neighbours."""
     matches = []
     try:
-        node = _build_trial_node(method, topology, Average())
+        node = build_trial_node(method, topology, Average())
         state = node.start(_OPTIMUM.copy())
         neighbour_count = len(state.view.sources)
         for _ in range(_ROUNDS):
@@ -75,7 +76,7 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     return Payload.MODELS if is_model.all() else Payload.MODEL_FIRST
 
 
-def _build_trial_node(method: Algorithm[Any], topology: Topology, screen: Screen) -> Node:
+def build_trial_node(method: Algorithm[Any], topology: Topology, screen: Screen) -> Node:
     """Return a node with the trial task. As in a run, its method gets the default step size if it has none."""
     features = np.tile(np.eye(len(_OPTIMUM)), (2, 1))
     targets = features @ _OPTIMUM
@@ -94,13 +95,13 @@ class _OwnVector(Screen):
 
 def bypasses_aggregate(method: Method, topology: Topology) -> bool:
     """Return whether a user's method reads single messages: it declares so, or they move its model in a trial."""
-    if not isinstance(method, Algorithm) or type(method).__module__.startswith("dmtl."):
+    if not isinstance(method, Algorithm) or keeps_update(type(method)):
         return False
     if Needs.EDGEWISE in method.needs:
         return True
     models = []
     with suppress(Exception):  # The method may need its own kind of task, and then its declaration counts.
-        node = _build_trial_node(method, topology, _OwnVector())
+        node = build_trial_node(method, topology, _OwnVector())
         for offset in (0.0, 0.1):
             state = node.start(_OPTIMUM.copy())
             ages = np.zeros(len(state.view.sources), np.int64)

@@ -12,7 +12,7 @@ from dmtl.inputs.kinds import add_reason
 from dmtl.planner.common.decisions import DecisionLog
 from dmtl.planner.stages.data import Rows
 from dmtl.settings.config import Config
-from dmtl.settings.specs import describe_as_spec
+from dmtl.settings.specs import describe_as_spec, find_builtin, find_builtin_method
 
 if TYPE_CHECKING:
     from dmtl.tasks._cnn import CNN
@@ -39,19 +39,19 @@ def add_image_shape(data: Rows, config: Config) -> Rows:
 
 
 def decide_step_size(log: DecisionLog, method: Method, data: Rows, batches: int) -> tuple[DecisionLog, Method]:
-    """Fill in the step size for ``cnn``, and for other neural networks under 'diffusion'.
+    """Fill in the step size for ``cnn``, and for other neural networks under plain diffusion.
 
     ``batches`` is the number of mini-batches in an epoch.
     """
     if not is_cnn(data.task):
-        loss = (log.config.task or {}).get("name")
-        if loss in ("mlp", "torch") and log.config.algorithm["name"] == "diffusion" and method.step_size is None:
+        loss = find_builtin("task", data.task)
+        if loss in ("mlp", "torch") and _is_plain_diffusion(method) and method.step_size is None:
             reason = f"the loss {loss!r} has a default step size, because its curvature is not known."
             return log.change_method(method, [Decision(METHOD_PREFIX + "step_size", _DENSE_STEP_SIZE, reason)])
         return log, method
     from dmtl.tasks._cnn import STEP_SIZE
 
-    name = log.config.algorithm["name"]
+    name = find_builtin_method(method)
     if name in _ONLINE_METHODS and log.find_stated_value(METHOD_PREFIX + "step_size") is None:
         reason = add_reason(
             f"{name!r} takes the constant step size {STEP_SIZE}", "its falling one trains 'cnn' too slowly"
@@ -66,6 +66,11 @@ def decide_step_size(log: DecisionLog, method: Method, data: Rows, batches: int)
         reason += f" It is shortened, because the momentum applies a gradient up to {factor:.1f} times."
     step_size = float(f"{STEP_SIZE / factor:.2g}")
     return log.change_method(method, [Decision(METHOD_PREFIX + "step_size", step_size, reason)])
+
+
+def _is_plain_diffusion(method: Method) -> bool:
+    """Return whether a method declares one model and one step size for all ranks, and has no local steps."""
+    return method.consensus and getattr(method, "common_step", False) and not hasattr(method, "steps")
 
 
 def _sum_momentum(method: Any, batches: int) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.core._component import has_declared_value
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
@@ -19,15 +20,11 @@ from dmtl.planner.common.termination import MIN_FIXED_ROUNDS
 from dmtl.planner.screening.auto_screen import is_screen_auto
 from dmtl.planner.stages.situation import RunFacts
 from dmtl.settings.config import Config
-from dmtl.settings.specs import make_from_spec
+from dmtl.settings.specs import find_builtin_method, make_from_spec
 from dmtl.tasks.linear import LinearTask
 
 ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
 """The losses with which the strength can be learnt. On count data, learning has not beaten a fixed strength."""
-_ESTIMATED_METHODS = (
-    *("dada", "ditto", "dmtrl", "hierarchical", "laplacian", "mean-regularised", "mocha", "network-lasso", "pmtl"),
-    *("relationship", "amtl", "collaborative", "dinuzzo", "laplacian-diffusion", "pfedme"),
-)
 _STRENGTH_SETTING = METHOD_PREFIX + "strength"
 _DEFAULT_RIDGE = 1e-3
 """The l2 of the linear losses. Built tasks and stored settings have it whether or not the user has stated it."""
@@ -79,10 +76,10 @@ def warn_of_ignored_ridge(method: Method, config: Config, tasks: Sequence[Task])
     if method._learns_strength:
         learner = "adaptive-gossip"
         alternative = "laplacian:strength=1"
-    elif config.algorithm["name"] == "local" and getattr(method, "best", False):
+    elif find_builtin_method(method) == "local" and getattr(method, "best", False):
         learner = "local:best=true"
         alternative = "local"
-    elif config.algorithm["name"] == "hedged-stream":
+    elif find_builtin_method(method) == "hedged-stream":
         learner = "hedged-stream"
         alternative = "resilient-mtl"
     else:
@@ -110,7 +107,7 @@ def is_unstated(log: DecisionLog, method: Method, setting: str) -> bool:
 def is_left_to_estimate(log: DecisionLog, method: Method) -> bool:
     """Return whether the strengths of a planned method are to be estimated: none is stated, learnt or tuned."""
     config = log.config
-    if config.algorithm["name"] not in _ESTIMATED_METHODS or method._sharing is Sharing.SIGNED_MODELS:
+    if not isinstance(method, Estimated) or method._sharing is Sharing.SIGNED_MODELS:
         return False
     tuned_settings = {part.partition("=")[0].strip() for part in config.tune.split(",")}
     if config.stream or tuned_settings & {"auto", "strength", "delta", *method.strengths}:

@@ -17,8 +17,10 @@ from typing import Any, NamedTuple, TypeVar, cast
 import msgspec
 
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
+from dmtl.core.inheritance import list_new_defaults
 from dmtl.core.types import Method
 from dmtl.settings.config import Config, is_stated
+from dmtl.settings.registry import BUILTIN
 from dmtl.settings.specs import Given, make_from_spec
 
 M = TypeVar("M", bound=Method)
@@ -89,13 +91,16 @@ class DecisionLog(NamedTuple):
         return self._replace(config=msgspec.structs.replace(self.config, **values))
 
     def find_stated_for_component(self, kind: str, name: str) -> Any:
-        """Return the value that the user has stated for the setting ``name`` of the method or the task, or None."""
+        """Return the value that the user has stated for the setting ``name`` of the method or the task, or None.
+
+        The default that a subclass gives to an inherited setting counts as stated.
+        """
         spec = getattr(self.request, kind) or {}
-        if name not in spec and "" not in spec:
+        if not spec or (name not in spec and "" not in spec and spec["name"] in BUILTIN[kind]):
             return None
         component = make_from_spec(kind, spec)
         value = getattr(component, name, None)
-        if name in spec and not isinstance(spec, Given):
+        if (name in spec and not isinstance(spec, Given)) or name in list_new_defaults(type(component)):
             return value
         # An object or a positional value does not show which settings the user has named, so defaults count as unset.
         field = getattr(component, "__dataclass_fields__", {}).get(name)

@@ -21,6 +21,9 @@ bounded amount. For regression the growth can be exponential, in directions that
 ``MAX_CONDITION_NUMBER`` excludes such tasks. This limit is measured by ``benchmarks/robustness/guarantees.py``, and is
 not proved.
 
+A subclass of a method or a screen keeps these claims only if it keeps the update, or declares them again; see
+``core.inheritance``. The last step of personalising needs neither.
+
 Missing messages change none of this; see ``core._vacancies``. On a time-varying graph the screen must withstand the
 attackers in every possible draw of the links; see ``find_capacity_in_draws``.
 """
@@ -35,6 +38,7 @@ import numpy as np
 
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
+from dmtl.core.inheritance import is_declared
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.inputs.kinds import Change, Kind, add_brief, add_remedy, find_kind, tag_sentence
@@ -54,6 +58,7 @@ from dmtl.planner.defence.safeguard import bind_method, has_built_in_screen
 from dmtl.planner.preprocessing.scales import POOLED_TRUST
 from dmtl.screens.piped import Piped
 from dmtl.settings.config import NEURAL_LOSSES
+from dmtl.settings.specs import find_builtin
 from dmtl.tasks.logistic import LogisticTask
 from dmtl.tasks.softmax import SoftmaxTask
 
@@ -128,6 +133,10 @@ def assess_guarantee(plan: Plan) -> Guarantee:
             )
     if not attacker_counts:
         return Guarantee(NO_INFLUENCE.describe())
+    parts = (*plan.screen.pre, plan.screen.screen) if isinstance(plan.screen, Piped) else (plan.screen,)
+    for kind, part in zip([*["pre-screen"] * (len(parts) - 1), "screen"], parts, strict=True):
+        if weakness := _describe_lost_claim(kind, part, "_keeps_range"):
+            return _deny_guarantee(weakness)
     if has_unknown_payload(method, topology):
         weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
         return Guarantee(weakness=weakness, holds_per_round=True)
@@ -161,6 +170,9 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     A screen can only lower the weights that such a method gives to neighbours, so it does not enter the guarantee.
     """
     name = plan.config.algorithm.get("coupling") or plan.config.algorithm["name"]  # A user's loop names a coupling.
+    member = "_declare_bound" if bind_method(plan)._declare_bound() else "_force_limit"
+    if attacker_counts and (weakness := _describe_lost_claim("algorithm", plan.method, member)):
+        return _deny_guarantee(weakness)
     if claim := bind_method(plan)._declare_bound():
         residual_defence = f"{name!r} rejects only what a rank's own rows refute"
         if claim.needs_majority and 4 * len(plan.byzantine) > plan.topology.size:
@@ -182,6 +194,14 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
     if not limit.force(np.ones(1)):
         return Guarantee(NO_INFLUENCE.describe())
     return _assess_force(plan, limit, attacker_counts)
+
+
+def _describe_lost_claim(kind: str, component: object, member: str) -> str:
+    """Return a weakness if a subclass changes a built-in update and does not declare this ``member`` again."""
+    parent = find_builtin(kind, component)
+    if not parent or is_declared(type(component), member):
+        return ""
+    return f"{type(component).__name__!r} changes the update of {parent!r}, and so does not inherit its bound"
 
 
 def _deny_guarantee(weakness: str) -> Guarantee:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dmtl.core._needs import Sharing
+from dmtl.core.inheritance import keeps_update
 from dmtl.core.types import Method, Needs
 from dmtl.planner.common.decisions import has_auto_screen
 from dmtl.settings.registry import BUILTIN, find_component
@@ -63,8 +64,9 @@ def has_built_in_screen(plan: Plan) -> bool:
     """
     method = bind_method(plan)
     needs = plan.algorithm.needs
-    is_built_in = type(method).__module__.startswith("dmtl.")
-    reads_messages = method.self_contained or Needs.UNSCREENED in needs or (is_built_in and Needs.EDGEWISE in needs)
+    has_builtin_update = keeps_update(type(method))
+    is_edgewise = has_builtin_update and Needs.EDGEWISE in needs
+    reads_messages = method.self_contained or Needs.UNSCREENED in needs or is_edgewise
     return reads_messages and not method.exposure()
 
 

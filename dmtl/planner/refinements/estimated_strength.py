@@ -17,6 +17,7 @@ import msgspec
 import numpy as np
 
 from dmtl.algorithms._alone import MAX_FEATURES
+from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core._observations import LINEAR_LOSSES, Observations
 from dmtl.core.errors import ConfigError
@@ -83,46 +84,29 @@ def _estimate_values(plan: Plan, method: Method, has_open_delta: bool) -> dict[s
     """Return the estimated settings of a method by name, or none if the data give no estimate. It is collective."""
     if (spread := _gather_spread(plan)) is None:
         return {}
-    name = plan.config.algorithm["name"]
-    values = _convert_to_settings(name, method, spread, plan, has_open_delta)
-    if getattr(method, "step_size", None) or name == "network-lasso":
-        # A stronger pull could make a stated step diverge, and in 'network-lasso' it is also the force of an attacker.
+    values = cast(Estimated, method).match_prior(_describe_prior(spread, plan, has_open_delta))
+    if getattr(method, "step_size", None):  # A stronger pull could make a stated step diverge.
         values["strength"] = min(values["strength"], cast(Any, method).strength)
     if not all(0 < value < np.inf for value in values.values()):
         return {}
     return {setting: float(f"{value:.2g}") for setting, value in values.items()}  # Machines differ in later digits.
 
 
-def _convert_to_settings(
-    name: str, method: Any, spread: TaskSpread, plan: Plan, has_open_delta: bool
-) -> dict[str, float]:
-    """Return the settings with which the penalty of a method is closest to the prior."""
-    task_count = plan.info.ranks
-    degree = 2 * float(plan.info.couplings.sum()) / task_count
-    own = spread.ridge / spread.own_share
-    common = spread.ridge / max(1 - spread.own_share, _MIN_COMMON_SHARE)
-    if name == "mean-regularised":
-        return {"strength": own}
-    if name == "hierarchical":
-        return {"own": own, "group": min(own, 2 * common), "common": 2 * common}
-    if name == "network-lasso":  # The forces of the neighbours point to the centre at about 45 degrees.
-        return {"strength": sqrt(2) * spread.pull * spread.distance / degree}
-    if name == "relationship" or getattr(method, "relations", "") == "learned":
-        # The tasks' own parts have this many singular values. Each gets the ridge strength |W|_* over its size.
-        task = get_tasks(plan).get(get_datasets(plan).ranks[0])
-        value_count = min(task_count, task.dim - task.intercepts)
-        ratio = (value_count + sqrt(value_count * own / common)) / (task_count if name == "mocha" else 1)
-        return {"strength": own / (ratio + getattr(method, "delta", 0.0))}
-    if name in ("dmtrl", "mocha", "pmtl"):
-        if has_open_delta:
-            delta = degree * common / (task_count * own)
-            return {"strength": own / (degree + delta), "delta": delta}
-        return {"strength": 1 / max((degree + method.delta) / own, method.delta / spread.ridge)}
-    if name == "dinuzzo":
-        return {"strength": spread.pull * (1 - method.share)}
-    if name in ("amtl", "laplacian", "laplacian-diffusion"):
-        return {"strength": spread.pull / float(plan.info.couplings.mean())}
-    return {"strength": spread.pull}
+def _describe_prior(spread: TaskSpread, plan: Plan, has_open_delta: bool) -> TaskPrior:
+    """Return the prior from which a method computes its strengths."""
+    task = get_tasks(plan).get(get_datasets(plan).ranks[0])
+    return TaskPrior(
+        pull=spread.pull,
+        distance=spread.distance,
+        ridge=spread.ridge,
+        own=spread.ridge / spread.own_share,
+        common=spread.ridge / max(1 - spread.own_share, _MIN_COMMON_SHARE),
+        task_count=plan.info.ranks,
+        slope_count=task.dim - task.intercepts,
+        degree=2 * float(plan.info.couplings.sum()) / plan.info.ranks,
+        mean_coupling=float(plan.info.couplings.mean()),
+        has_open_delta=has_open_delta,
+    )
 
 
 def _has_linear_tasks(plan: Plan, facts: RunFacts) -> bool:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.coupled.local import Local, has_no_settings
 from dmtl.core._decision import METHOD_PREFIX, Decision
 from dmtl.core.errors import CompatibilityError
+from dmtl.core.inheritance import keeps_update
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Method
 from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
@@ -41,7 +42,7 @@ def decide_exact_local(
                 "Leave it out."
             )
         return plan
-    has_default_settings = method == Local()
+    has_default_settings = has_no_settings(method) and keeps_update(type(method))  # Other steps need their rounds.
     # Ranks that join late, and a limit in seconds, refer to a run of many rounds.
     has_length = config.rounds or config.stop or config.tune or config.join or config.seconds
     if not has_default_settings or has_length or is_gradient_only(config, facts.tasks):

@@ -21,6 +21,7 @@ import numpy as np
 
 from dmtl.core._component import has_declared_value
 from dmtl.core._decision import METHOD_PREFIX, Decision
+from dmtl.core.inheritance import find_update_owner
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Vec
 from dmtl.planner.checked_run import Plan, apply_decisions, get_decision_log, get_tasks
@@ -28,7 +29,7 @@ from dmtl.planner.choices.method import bind_and_wrap
 from dmtl.planner.choices.solvers import is_gradient_only
 from dmtl.planner.choices.strength import ADAPTIVE_LOSSES
 from dmtl.planner.stages.situation import RunFacts
-from dmtl.settings.specs import describe_as_spec
+from dmtl.settings.specs import describe_as_spec, find_builtin_method
 from dmtl.tasks.linear import LinearTask, compute_second_moment, scale_rows
 
 _MAX_CURVATURE = 1.75
@@ -50,12 +51,8 @@ _MAX_COLUMNS = 1000
 
 def decide_rho(plan: Plan, facts: RunFacts) -> Plan:
     """Return the plan with a penalty parameter that suits its graph and losses, if it is unstated. It is collective."""
-    parent = next(base for base in type(plan.method).__mro__ if base.__module__.startswith("dmtl."))
-    name = describe_as_spec("algorithm", parent())["name"]
+    name = find_builtin_method(plan.method)
     setting = "sigma" if name == "network-lasso" else "rho"
-    members = setting, "bind", "init", "send", "step"
-    if any(getattr(type(plan.method), member, None) is not getattr(parent, member, None) for member in members):
-        return plan  # This subclass has a default or steps of its own.
     default = getattr(plan.method, setting)
     log = get_decision_log(plan)
     is_stated = log.find_stated_value(METHOD_PREFIX + setting) is not None
@@ -95,7 +92,7 @@ def _is_exact(plan: Plan, facts: RunFacts) -> bool:
     config = plan.config
     conditions = plan.conditions
     if facts.tasks:
-        is_convex = all(type(task).__module__.startswith("dmtl.tasks.") for task in facts.tasks)
+        is_convex = all(find_update_owner(type(task)).__module__.startswith("dmtl.tasks.") for task in facts.tasks)
     else:
         is_convex = (config.task or {}).get("name") in ADAPTIVE_LOSSES
     obstacles = (

@@ -23,7 +23,7 @@ from dmtl.planner.screening.budget import bind_screened
 from dmtl.planner.stages.network import Network
 from dmtl.planner.stages.situation import RunFacts
 from dmtl.settings.config import NEURAL_LOSSES, Config
-from dmtl.settings.specs import Spec, find_builtin_method
+from dmtl.settings.specs import Spec, find_builtin, find_builtin_method
 from dmtl.tasks.rows import NetworkTask
 
 _USER_LOOP_TASK = "dmtl.peer.pieces:OwnModel"
@@ -66,11 +66,12 @@ def choose_averaging_screen(config: Config, method: Method, facts: RunFacts) -> 
 def _is_neural(config: Config, facts: RunFacts) -> bool:
     """Return whether all given tasks are neural networks or have several layers.
 
-    Without given tasks the name of the loss decides, and a user's own training loop counts as a neural network.
+    Without given tasks the class of the loss decides, and a user's own training loop counts as a neural network.
     """
     if facts.tasks:
         return all(isinstance(task, NetworkTask) or len(task.layers) > 1 for task in facts.tasks)
-    return (config.task or {}).get("name") in (*NEURAL_LOSSES, _USER_LOOP_TASK)
+    is_loop = (config.task or {}).get("name") == _USER_LOOP_TASK
+    return is_loop or find_builtin("task", facts.data.task) in NEURAL_LOSSES
 
 
 def _has_one_linear_model(config: Config, method: Method, facts: RunFacts) -> bool:

@@ -37,6 +37,7 @@ from dmtl.runtime.runner import Runner
 from dmtl.settings.config import parse_config
 from dmtl.settings.families import is_screened_variant
 from dmtl.settings.settings import normalise_specs, read_spec
+from dmtl.settings.specs import find_builtin_method
 from dmtl.study._plots.course import (
     CURVES_FOLDER,
     Course,
@@ -133,7 +134,7 @@ class Source:
         settings = locate_files(self.settings, self.folder)
         config = parse_config(settings)
         is_objective_needed = metric in ("gap", "objective")
-        if is_objective_needed and config.algorithm["name"] not in CONVEX_METHODS:
+        if is_objective_needed and find_builtin_method(config.algorithm) not in CONVEX_METHODS:
             raise ConfigError("no convex objective is known for its method")
         if config.transport == "async":
             raise ConfigError("asynchronous ranks cannot be repeated; take --transport simulated-async")

@@ -55,9 +55,9 @@ class OwnScores(ResilientMTL):
     """A user's variant."""
 
 
-def test_a_subclass_keeps_its_rows():
+def test_a_subclass_scores_on_held_out_rows_too():
     plan = make_plan(algorithm=OwnScores())
-    assert (plan.method.score, plan.config.held_out) == ("next-batch", 0)
+    assert (plan.method.score, plan.config.held_out) == ("held-out", make_plan().config.held_out)
 
 
 def test_given_tasks_are_scored_on_held_out_rows_only_if_all_have_some():

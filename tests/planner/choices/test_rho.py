@@ -3,7 +3,7 @@
 import copy
 import pickle
 import tomllib
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import msgspec
 import numpy as np
@@ -188,16 +188,21 @@ def test_a_stated_value_stays_and_so_does_one_on_which_the_result_could_depend(s
     assert getattr(method, setting) == getattr(type(method)(), setting)
 
 
-def test_a_subclass_gets_the_chosen_value_unless_it_has_its_own_steps():
+def test_a_subclass_gets_the_chosen_value_unless_it_has_its_own_default():
     class Empty(PDMM):
         pass
+
+    @dataclass(frozen=True)
+    class Firm(PDMM):
+        rho: float = 3.0
 
     class Stepping(PDMM):
         def step(self, *arguments):
             return super().step(*arguments)
 
     assert plan_method(algorithm=Empty()).rho == plan_method().rho
-    assert plan_method(algorithm=Stepping()).rho == 1
+    assert plan_method(algorithm=Stepping()).rho == plan_method().rho != 1
+    assert plan_method(algorithm=Firm()).rho == 3
 
 
 def test_a_subclass_that_accepts_stale_messages_keeps_the_declared_rho_where_they_occur():
