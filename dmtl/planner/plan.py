@@ -58,7 +58,7 @@ from dmtl.planner.stages.situation import RunFacts
 from dmtl.planner.stages.task_level import warn_of_task_level_columns
 from dmtl.settings.config import Config, Planning, resolve_scales
 from dmtl.settings.registry import BUILTIN
-from dmtl.settings.specs import complete_spec, describe_as_spec, describe_screen, make_from_spec, make_screen
+from dmtl.settings.specs import complete_spec, describe_screen, make_from_spec, make_screen
 from dmtl.settings.translation import is_method_open
 
 __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
@@ -277,7 +277,7 @@ def _plan_method(facts: RunFacts, log: DecisionLog, method: Method) -> Plan:
     log, method = decide_strength(log, method, facts)
     log = decide_personalising(log, method, facts)
     if method is not facts.requested_method:
-        log = log.set_without_record(algorithm=describe_as_spec("algorithm", method))
+        log = log.set_without_record(algorithm=complete_spec("algorithm", method, log.config.algorithm))
     log, method = decide_step_size(log, method, facts.data, count_batches(facts))
     linked_method = method.for_links(facts.network.plain_links)
     changes = list_changes(method, linked_method, "this default suits the links of the run.")

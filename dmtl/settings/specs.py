@@ -214,11 +214,16 @@ def make_optional(kind: str, spec: Spec | None) -> Any:
 def complete_spec(kind: str, component: Any, spec: Spec | None = None) -> Spec | None:
     """Return the spec with all settings of a component, or None if there is no component.
 
-    If the user gave this very component as an object, the result is ``spec`` itself.
+    If the user gave this very component as an object, the result is ``spec`` itself. A copy of such an object with
+    other settings stays an object if its class is the user's, because no name may find that class.
     """
     if isinstance(spec, Given) and spec.component is component:
         return spec
-    return None if component is None else describe_as_spec(kind, component)
+    if component is None:
+        return None
+    full_spec = describe_as_spec(kind, component)
+    is_own_copy = type(spec) is Given and type(spec.component) is type(component) and is_import_path(full_spec["name"])
+    return Given(full_spec, component) if is_own_copy else full_spec
 
 
 def describe_as_spec(kind: str, component: Any) -> Spec:

@@ -9,14 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.coupled.local import Local, has_no_settings
 from dmtl.core._decision import list_changes
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.inheritance import keeps_update
 from dmtl.core.node import Node, NodeState
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Task, Vec
@@ -25,6 +27,7 @@ from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
 from dmtl.planner.choices.solvers import count_stream_rows
 from dmtl.planner.draft import Draft
 from dmtl.settings.config import NEURAL_LOSSES
+from dmtl.settings.specs import find_builtin, find_builtin_method
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask
 
@@ -43,7 +46,7 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     With ``best=true``, attackers report true statistics for the common scale in the formats in which false ones were
     the default.
     """
-    loss = (draft.config.task or {}).get("name")
+    loss = find_builtin("task", draft.facts.data.task)
     is_neural_network = loss in NEURAL_LOSSES
     if local.best and draft.config.stream:
         from dmtl.planner.methods.streams import check_stream_tasks  # Other runs need not load it.
@@ -51,10 +54,10 @@ def plan_local(local: Local, draft: Draft) -> Plan:
         draft = check_stream_tasks("local:best=true", draft, "local:step_size=0.1/sqrt(t)")
     if local.best and (is_neural_network or loss == "hinge"):
         raise CompatibilityError("'local' has best=true, which is not for networks or hinge. Leave it out.")
-    if is_neural_network and local == Local() and not draft.config.stream:
+    if is_neural_network and has_no_settings(local) and not draft.config.stream:
         from dmtl.algorithms.auto.median_pull.method import MedianPull  # Only neural networks need that package.
 
-        method = Local(steps=MedianPull().steps, optimizer="adam")
+        method = replace(local, steps=MedianPull().steps, optimizer="adam")
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
         return draft._replace(settings=draft.settings.record(changes)).assemble(method)
     return draft.assemble(local)
@@ -85,7 +88,8 @@ def score_baseline(
     data = run_data.prepare_baseline()
     if not (data and data.has_scale):
         return {}
-    is_learnt_by_method = config.algorithm["name"] == "hedged-stream" and data is run_data and not data.guards_models
+    is_hedged = find_builtin_method(plan.method) == "hedged-stream" and keeps_update(type(plan.method))
+    is_learnt_by_method = is_hedged and data is run_data and not data.guards_models
     if is_learnt_by_method != bool(final_states):
         return {}
     from dmtl.algorithms._alone import fit_alone_with_cache  # Other runs need not load it.
