@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -14,12 +14,12 @@ from dmtl.core.errors import ConfigError
 from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.formats.releases import is_other_release, name_release
 from dmtl.formats.studies import ALL_RANKS
-from dmtl.settings.options import name_setting
 from dmtl.study._comparison import Note
 from dmtl.study._figures import write_table_figure
 from dmtl.study._folder import PAGE_FILE
 from dmtl.study._generations import read_reuse
 from dmtl.study._joint_table import join_studies
+from dmtl.study._loop.definition import list_own_names
 from dmtl.study._outputs import (
     NOTES_FILE,
     advise_on_study,
@@ -34,7 +34,7 @@ from dmtl.study._results import Grid, read_grid
 from dmtl.study._scored_ranks import restrict_to_common_ranks
 from dmtl.study._setup import describe_setup
 from dmtl.study._single_run import Done
-from dmtl.study.grid import parse_over
+from dmtl.study.grid import name_varied, parse_over
 from dmtl.study.page import write_page
 from dmtl.study.runs import read_stored_runs
 from dmtl.study.statistics import Layout, check_layout, describe_comparison
@@ -77,7 +77,9 @@ def report_study(
         print_notice(origin[0], warning=True)
     _warn_of_missing_runs(path, grid, runs)
     results = grid.list_results(runs)
-    layout = _read_layout(label_of, rows, columns, metric, where, against, worst)
+    layout = _read_layout(
+        label_of, list_own_names(grid.settings.values()), rows, columns, metric, where, against, worst
+    )
     has_plot = bool(plots or along or metric in ("gap", "objective", "disagreement"))
     if has_plot and (against or worst):
         raise ConfigError("--against and --worst are for the table of a study. Leave them out, or leave out --plot.")
@@ -140,7 +142,8 @@ def report_studies(
         labelled_grid = grid.relabel(label_of)
         studies[label_of[name]] = labelled_grid, labelled_grid.list_results(runs)
     layout_options = (options[name] for name in ("rows", "columns", "metric", "where", "against", "worst"))
-    table = join_studies(studies, _read_layout(label_of, *layout_options))
+    own_names = list_own_names(settings for grid in grids for settings in grid.settings.values())
+    table = join_studies(studies, _read_layout(label_of, own_names, *layout_options))
     table = table._replace(notes_file=f"each study's {NOTES_FILE}" if all(map(find_notes_file, paths)) else "")
     print(format_table(table, form), end="")
     if figure:
@@ -149,6 +152,7 @@ def report_studies(
 
 def _read_layout(
     label_of: Mapping[str, str],
+    own_names: Collection[str],
     rows: str,
     columns: str,
     metric: str,
@@ -157,17 +161,23 @@ def _read_layout(
     worst: str,
 ) -> Layout:
     """Return the layout that these options of ``dmtl report`` ask for, with each value replaced by its label."""
-    baseline_values = parse_over(against, "--against")
+    baseline_values = parse_over(against, "--against", own_names)
     if any(len(values) > 1 for values in baseline_values.values()):
         raise ConfigError("--against takes one value of each setting. Write --against algorithm=local.")
-    row_settings = tuple(name_setting(name) for name in rows.split(",") if name.strip())
+    row_settings = tuple(name_varied(name, own_names) for name in rows.split(",") if name.strip())
     baseline = {name: label_of.get(values[0], values[0]) for name, values in baseline_values.items()}
-    worst_settings = [name_setting(name) for name in worst.split(",")]
+    worst_settings = [name_varied(name, own_names) for name in worst.split(",")]
     worst_setting = ",".join(name for name in worst_settings if name != "rank")
-    filters = parse_over(where, "--where")
+    filters = parse_over(where, "--where", own_names)
     restrictions = {name: [label_of.get(value, value) for value in values] for name, values in filters.items()}
     return Layout(
-        row_settings, name_setting(columns), metric, restrictions, baseline, worst_setting, "rank" in worst_settings
+        row_settings,
+        name_varied(columns, own_names),
+        metric,
+        restrictions,
+        baseline,
+        worst_setting,
+        "rank" in worst_settings,
     )
 
 

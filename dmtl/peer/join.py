@@ -15,11 +15,13 @@ from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.types import Method
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
+from dmtl.peer._exchange.lone import LoneBackend
 from dmtl.peer._tensors.names import BY_DEFAULT
 from dmtl.peer.options import read_options
 from dmtl.peer.peer import Peer, close_at_exit
 from dmtl.peer.pieces import Loop, make_coupling
 from dmtl.peer.process_groups import hide_ranks_from_accelerate
+from dmtl.peer.supervision import supervisors
 from dmtl.planner.screening.budget import fill_budgets
 from dmtl.runtime.observers import issue_warnings
 from dmtl.settings.config import OPEN_END, parse_config
@@ -32,6 +34,8 @@ DEFAULT_LOOP_PATIENCE = 3600.0
 COMPONENTS_MODULE = "dmtl.peer.pieces"
 AVERAGE = "average"
 """The name of the method that only averages models."""
+LOCAL = "local"
+"""The name of the method with which each rank learns alone."""
 _LOOP_SETTINGS = (
     "data",
     "task",
@@ -48,6 +52,8 @@ _LOOP_SETTINGS = (
 """The settings that the user's loop decides, and that ``join`` therefore refuses."""
 _ROW_SETTINGS = ("test", "held_out", "standardise", "targets")
 """The settings for data rows. They are ignored with a warning, because the loop reads its own data."""
+SETTINGS_OF_THE_LOOP = (*_LOOP_SETTINGS, *_ROW_SETTINGS, "poison")
+"""All settings of ``dmtl run`` that ``join`` does not take."""
 
 _OPTIMISER_SETTINGS = {"step_size", "optimizer", "weight_decay", "epochs", "smoothness", "epsilon"}
 """The settings of a method that the user's optimiser decides."""
@@ -83,7 +89,8 @@ def join(
     method : str or Method, default="average"
         ``"average"`` and local-step methods such as ``"local-gossip"`` train one common model. ``"median-pull"``
         (which ``"auto"`` selects), ``"laplacian"`` and others keep a model for each site. ``dmtl list algorithms``
-        marks all methods that a loop can use.
+        marks all methods that a loop can use. With ``"local"`` each rank learns alone: it keeps its rank, the size and
+        its log, and the settings of the network have no effect.
     private : str or sequence of str, default=()
         Names or patterns of layers that are not shared, such as ``"head"`` or ``"*.lora_B"``.
     buffers : bool, str or sequence of str, default=True
@@ -143,13 +150,18 @@ def join(
         raise ConfigError(f"weight_limit is {weight_limit}. It is a factor, at least 1.")
     for options in read_options():
         method = options.get("method", method)
+    for supervisor in supervisors:
+        method = supervisor.method or method
     resolved_method = resolve_method(method)
     run_settings = build_settings({"topology": topology, "screen": screen} | settings, resolved_method)
     loop = Loop()
+    loop.is_supervised = bool(supervisors)
     make_backend: Callable[[dict[str, Any], Loop], PeerBackend] = getattr(
         thread_context, "make_backend", _make_process_backend
     )
     backend = make_backend(run_settings, loop)
+    if method == LOCAL:
+        backend = LoneBackend(backend, loop)
     if isinstance(resolved_method, Coupling) and backend.rank == 0:
         _warn_of_substitute(resolved_method)
     if isinstance(resolved_method, InnerOuter):
@@ -157,6 +169,8 @@ def join(
     private = [private] if isinstance(private, str) else private
     buffers = [buffers] if isinstance(buffers, str) else buffers
     peer = Peer(backend, loop, private, buffers, resolved_method, start, weight_limit)
+    for supervisor in supervisors:
+        supervisor.add_peer(peer)
     if make_backend is _make_process_backend:
         atexit.register(_close_or_abort, peer)
     else:
@@ -184,11 +198,11 @@ def _warn_of_substitute(coupling: Coupling) -> None:
 
 
 def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
-    """Return the method object for a name or an object, or None for the average.
+    """Return the method object for a name or an object, or None for the average and for learning alone.
 
     Raises ConfigError for a method that cannot run in a training loop, or has settings that the optimiser decides.
     """
-    if method == AVERAGE or isinstance(method, InnerOuter):
+    if method in (AVERAGE, LOCAL) or isinstance(method, InnerOuter):
         return None if isinstance(method, str) else method
     spec = to_spec("algorithm", method, "method")
     method_class = find_component("algorithm", spec["name"]) if isinstance(method, str) else type(method)
@@ -201,7 +215,7 @@ def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
             for name, method_class in method_classes.items()
             if issubclass(method_class, InnerOuter) or has_loop_form(method_class)
         ]
-        raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *allowed_names])}.")
+        raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, LOCAL, *allowed_names])}.")
     if optimiser_settings := _OPTIMISER_SETTINGS & spec.keys():
         raise ConfigError(f"method is {method!r}, and {min(optimiser_settings)} is up to your optimiser. Leave it out.")
     local_step_method: InnerOuter = make_from_spec("algorithm", spec)
@@ -217,6 +231,8 @@ def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | Non
         run_options = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
         raw_settings = combine_settings(raw_settings, run_options, options.get("assignments", ()))
     raw_settings = _normalise_settings(raw_settings)
+    for supervisor in supervisors:
+        raw_settings = supervisor.adjust_settings(raw_settings)
     algorithm: dict[str, Any] = {"name": f"{COMPONENTS_MODULE}:OwnLoop"}
     if isinstance(method, Coupling):
         algorithm |= {"coupling": method.name}

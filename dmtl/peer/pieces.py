@@ -55,12 +55,16 @@ class Loop:
         self.tensors = TensorView(0, lambda: np.zeros(0))
         self.metrics: dict[str, float] = {}
         """The last value of each logged metric."""
+        self.logged_at: dict[str, int] = {}
+        """For each metric, the number of exchanges that preceded its last value."""
         self.has_new_metrics = True
         """Whether any metrics were logged since the last evaluation."""
         self.following: dict[str, float] = {}
         """The metrics with which 'auto' reports how far the rank has followed its neighbours."""
         self.bytes_sent = 0
         """The total size in bytes of all models that the rank has sent."""
+        self.is_supervised = False
+        """Whether a study runs the loop."""
         self.keeps_sum = False
         """Whether the method tracks gradients, and so keeps their sum over all ranks."""
         self.warnings: set[str] = set()
@@ -215,6 +219,15 @@ class OwnLearner(OwnLoop):
 
     def _declare_bound(self) -> Any:
         return make_from_spec("algorithm", {"name": "hedged-stream"})._declare_bound()
+
+
+@dataclass(frozen=True, slots=True)
+class Alone(OwnLoop):
+    """The method of a loop whose ranks learn alone. Its rounds are the points at which they would exchange."""
+
+    def message_shape(self, task: Task) -> tuple[int, int]:
+        """Return a shape without vectors, since nothing is sent."""
+        return 0, task.dim
 
 
 def make_coupling(method: Any) -> Coupling:

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.core.errors import ConfigError
+from dmtl.peer.join import AVERAGE
 from dmtl.planner.methods.default_method import choose_study_method
 from dmtl.settings.config import Config
 from dmtl.settings.registry import list_component_names, look_up_alias
 from dmtl.settings.settings import CONFIG, VARIED, Entry, Resolution, describe_override, list_entries, read_spec
 from dmtl.settings.shorthands import SHORTHANDS, make_unknown_setting_error
+from dmtl.study._loop.cells import adapt_to_loop
 from dmtl.study._stated import format_setting
 from dmtl.study.grid import Study
 
@@ -40,6 +42,9 @@ def read_cell(
 
     A sentence is added to ``notes`` for each other value that the user has given and the run does not have.
     """
+    all_labels = labels
+    if study.loop:
+        labels = {name: label for name, label in labels.items() if name not in study.loop.own_names}
     entries = _list_cell_entries(study, labels)
     settings, overrides = read_options(entries)
     counting = {entry.key: entry for entry in sorted(entries, key=lambda entry: entry.priority)}
@@ -72,6 +77,8 @@ def read_cell(
     if "screen" in varied_keys and (alias := look_up_alias("algorithm", method)) and alias.screen:
         raise ConfigError(f"the algorithm {method!r} includes its screen. Compare screens with {alias.component!r}.")
     settings = {key: value for key, value in settings.items() if key not in (*omitted, "config")}
+    if study.loop:
+        return adapt_to_loop(settings, study.loop, all_labels, omitted)
     return settings | choose_study_method(settings, varied_keys)
 
 
@@ -112,7 +119,7 @@ def split_method_and_screen(text: str) -> tuple[str, str]:
         method = text[: slash.start()]
         screen = text[slash.end() :]
         is_method = ":" in method or (
-            method in list_component_names("algorithm") and not Path(text.partition(":")[0]).is_file()
+            method in (*list_component_names("algorithm"), AVERAGE) and not Path(text.partition(":")[0]).is_file()
         )
         is_user_screen = is_method and method.count("(") == method.count(")") and re.match(r"[^:,=()]+:[^\W\d]", screen)
         name = re.split("[:+]", screen)[0]

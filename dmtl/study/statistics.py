@@ -18,6 +18,7 @@ from numpy.typing import ArrayLike, NDArray
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED
 from dmtl.core.errors import ConfigError
 from dmtl.planner.common.termination import SCORES, STEADY
+from dmtl.results.scores.logged import GAIN
 from dmtl.results.scores.metric import (
     AUC,
     BACKDOOR_SUCCESS,
@@ -30,6 +31,8 @@ from dmtl.results.scores.metric import (
 )
 from dmtl.study._comparison import Note, Planned, describe_differences
 from dmtl.study._harm import find_unattacked_ranks, has_hidden_ruin
+from dmtl.study._loop.definition import is_loop
+from dmtl.study._loop.scoring import choose_loop_metric, describe_coverage, explain_missing_stars, has_loops
 from dmtl.study._results import COST_METRICS, UNPERSONALISED_PREFIX, Ranks, Result
 from dmtl.study._scored_ranks import (
     count_scored_ranks,
@@ -399,7 +402,7 @@ def _join_parts(parts: Mapping[str, Table], whole: Table) -> Table:
 def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
     """Return the table of a single metric, with learning alone, the unpersonalised means and notes on the metric."""
     metric, notes = choose_metric(scored_results, layout.metric)
-    if not layout.metric:
+    if not layout.metric and metric != GAIN:  # A note names the runs whose baseline gives no gain.
         check_metric([*filter(layout.includes, scored_results)], metric, must_be_common=True)
     has_streams = not (layout.metric or layout.against) and ONLINE_ERROR in collect_metric_names(
         filter(layout.includes, scored_results)
@@ -415,7 +418,11 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
     if not layout.against and metric not in COST_METRICS:
         rates = average_backdoor_rates(scored_results, layout)
         table = table._replace(cells={key: cell._replace(backdoor=rates.get(key)) for key, cell in table.cells.items()})
-    if metric == "seconds":
+    notes += describe_coverage([*filter(layout.includes, scored_results)], metric)
+    if reasons := explain_missing_stars([*filter(layout.includes, scored_results)], metric):
+        notes += reasons
+        table = table._replace(cells={key: cell._replace(best=False) for key, cell in table.cells.items()})
+    if metric == "seconds" and not has_loops(scored_results):
         notes.append(Note("Runs with equal rows share local fits of classes and counts, for which the first one pays."))
     personalised_positions = {
         layout.locate(candidate.settings)
@@ -504,6 +511,8 @@ def choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str
         return requested_metric if requested_metric in names else METRIC_SYNONYMS.get(
             requested_metric, requested_metric
         ), []
+    if has_loops(successful_runs):
+        return choose_loop_metric(successful_runs), []
     if not all(AUC in collect_metric_names([result]) for result in successful_runs):
         names.discard(AUC)
     shares = [result.minority_share for result in successful_runs if result.minority_share is not None]
@@ -610,7 +619,7 @@ def _build_table(results: Sequence[Result], over: Mapping[str, Sequence[str]], l
         seed_count,
         is_partial,
         variants=variants,
-        test_sets=sorted({run.test_set for run in included_results}),
+        test_sets=sorted({run.test_set for run in included_results if not is_loop(run.setup)}),
     )
 
 

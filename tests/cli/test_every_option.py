@@ -59,6 +59,7 @@ REPLACED = {
     "--formula": ("--target", "--task"),
     "--from": ("--target", "--data"),
     "--resume": ("--data", "--target", "--task", "--rounds", "--out"),
+    "--script": ("--data", "--target", "--task", "--rounds"),
     "--task-column": ("--task",),
     "--name": ("--out",),
     "--hosts": ("-n",),

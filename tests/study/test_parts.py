@@ -37,7 +37,7 @@ def test_a_part_plans_its_own_runs_and_has_the_grid_of_the_whole_study(tmp_path,
 def test_a_job_that_fails_for_the_machine_is_not_stored(tmp_path, monkeypatch, code, fault):
     message = "------------\nNo components were able to be opened.\n------------\n"
     monkeypatch.setattr("dmtl.mpi.local_job.build_mpirun_command", lambda ranks, arguments: arguments)
-    monkeypatch.setattr(_mpi_run, "_run_job", lambda job, _: CompletedProcess(job, code, "", message))
+    monkeypatch.setattr(_mpi_run, "run_job", lambda job, _: CompletedProcess(job, code, "", message))
     with pytest.raises(TransportError, match=f"{fault} .*No components were able to be opened. .*again"):
         start("--over", METHODS, "--mpi", "--out", str(tmp_path))
     assert not runs.read_stored_runs(tmp_path)

@@ -404,14 +404,14 @@ def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     ids=lambda settings: settings["algorithm"],
 )
 def test_a_run_on_mpi_is_judged_without_what_it_prints(monkeypatch, settings):
-    start = _mpi_run._run_job
+    start = _mpi_run.run_job
 
     def start_silently(*arguments, **options):
         ended = start(*arguments, **options)
         ended.stderr = ""
         return ended
 
-    monkeypatch.setattr(_mpi_run, "_run_job", start_silently)
+    monkeypatch.setattr(_mpi_run, "run_job", start_silently)
     raw = {"data": "synthetic:tasks=3,rows=20", "topology": "complete", "rounds": 12, **settings}
     simulated = study_runs.run_once("", raw)
     real = _mpi_run.run_on_mpi("", raw | {"transport": "sync"})

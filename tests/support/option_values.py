@@ -147,6 +147,7 @@ VALUES = {
         "--over": ("topology=ring,star", "byzantine=0,20%", "algorithm=auto,pdmm", "attack=standard --byzantine 1"),
         "--seeds": ("2",),
         "--jobs": ("1",),
+        "--script": (f"loop.py --ranks 2 {MPI}",),
         "--part": ("1/2",),
         "--mpi": ("--tasks 0-1",),
         "--dry-run": FLAG,
@@ -253,6 +254,7 @@ VALUES = {
 """The values by command and option."""
 
 _FILES = {
+    "loop.py": "import dmtl\nwith dmtl.join() as peer:\n    peer.log(test_error=peer.average(1.0, kind='metric'))\n",
     "edges.txt": "".join(f"{rank} {(rank + step) % 6}\n" for rank in range(6) for step in (1, 2)),
     "settings.toml": "rounds = 5\n",
     "own.py": "def double(honest):\n    return 2 * honest.mean(axis=0)\n",

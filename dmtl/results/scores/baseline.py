@@ -16,6 +16,7 @@ from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.planner.preprocessing.scales import is_scale_part_of_model
 from dmtl.results.scores.reader import format_spec
 from dmtl.settings.config import NEURAL_LOSSES
+from dmtl.settings.loops import LONE_LOOP, is_loop_run
 from dmtl.settings.registry import BUILTIN, find_component
 
 BEST_ALONE = {"algorithm": {"name": "local", "best": True}}
@@ -32,7 +33,8 @@ Settings = Mapping[str, Any]
 def is_learning_alone(config: Settings) -> bool:
     """Return whether no rank of a run uses what another has learnt."""
     method = config.get("algorithm") or {}
-    return method.get("name") == "local" or (method.get("name") in _PULL_METHODS and method.get("strength") == 0)
+    name = method.get("name")
+    return name in ("local", LONE_LOOP) or (name in _PULL_METHODS and method.get("strength") == 0)
 
 
 def choose_baseline(config: Settings) -> dict[str, Any]:
@@ -62,7 +64,9 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
 
 
 def advise_baseline(config: Settings) -> str:
-    """Return the options of ``dmtl run`` that make the baseline of a run on the same data."""
+    """Return the options of ``dmtl run`` that make the baseline of a run on the same data, or those of a loop."""
+    if is_loop_run(config):
+        return 'dmtl.join(method="local"), or --dmtl --method local after its script'
     settings = {"task": config.get("task"), "stream": config.get("stream")} | choose_baseline(config)
     texts = {"algorithm": format_spec(settings.pop("algorithm"))}
     texts["loss"] = format_spec(_drop_defaults("task", settings.pop("task") or {}))
@@ -76,6 +80,8 @@ def suggest_fairer_baseline(baseline: Settings, config: Settings | None = None) 
     Without ``config``, the settings ``baseline`` are compared with their own fair baseline.
     """
     config = config or baseline
+    if is_loop_run(config):  # Its training is unknown.
+        return "" if is_loop_run(baseline) else advise_baseline(config)
     baseline = {**baseline, "planning": config.get("planning")}  # The run decides, even if another release made it.
     fair_baseline = choose_baseline(config)
     is_fair = _is_best_alone(baseline) if fair_baseline == BEST_ALONE else choose_baseline(baseline) == fair_baseline

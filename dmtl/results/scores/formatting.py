@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dmtl.results.scores.logged import GAIN
 from dmtl.results.scores.summary import RunReport
 from dmtl.settings.families import format_method_name, is_screened_variant
 
@@ -74,6 +75,8 @@ def format_number(value: float | None, sign: bool = False) -> str:
 
 def name_metric(metric: str) -> str:
     """Return the name of a metric in a sentence or on an axis."""
+    if metric == GAIN:
+        return "gain over learning alone in %"
     return (
         "training loss" if metric == "loss" else metric.replace("_", " ").replace("rmse", "RMSE").replace("auc", "AUC")
     )
