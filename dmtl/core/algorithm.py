@@ -21,6 +21,7 @@ from dmtl.core._method import Method
 from dmtl.core._mix import Mix
 from dmtl.core._needs import Needs, Payload, Recovery
 from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.links import Compressor
 from dmtl.core.messages import Inbox, View
 from dmtl.core.task import Task
 
@@ -137,6 +138,10 @@ class Algorithm(Method, Generic[S]):
             The length of each vector.
         """
         return 1, task.dim
+
+    def _choose_encoding(self, task: Task) -> Compressor | None:
+        """Return the method's own encoding of its messages, if it has one. A compressor of the user replaces it."""
+        return None
 
     def _limits_work(self, neighbours: int) -> bool:
         """Return whether a rank with this number of neighbours weakens one that keeps pushing."""

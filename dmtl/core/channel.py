@@ -183,7 +183,7 @@ class Channel:
         self.rushes = view.rank in rushing
         # A method without messages leaves nothing to compress.
         self.compressor = compressor if shape[0] else None
-        self.size = self.compressor.size(shape[1], self.dtype) if self.compressor else 0
+        self.size = self.compressor.size(self._packed_shape[1], self.dtype) if self.compressor else 0
         """The bytes of one compressed vector."""
         self.gamma = compressor.step if compressor and consensus else None
         """The consensus step size. With None, the average uses the exact local vector and is not damped."""
@@ -193,15 +193,27 @@ class Channel:
         channel = copy(self)
         channel.shape = shape
         channel.dtype = np.dtype(dtype)
-        channel.size = self.compressor.size(shape[1], channel.dtype) if self.compressor else 0
+        channel.size = self.compressor.size(channel._packed_shape[1], channel.dtype) if self.compressor else 0
         return channel
+
+    def with_encoding(self, encoding: Compressor) -> Channel:
+        """Return a channel over the same links whose messages have a method's own ``encoding``."""
+        channel = copy(self)
+        channel.compressor = encoding
+        return channel.resized(self.shape, self.dtype)
+
+    @property
+    def _packed_shape(self) -> tuple[int, int]:
+        """The number and the length of the vectors that the compressor makes of a message."""
+        f, d = self.shape
+        return (1, f * d) if self.compressor and self.compressor._packs_whole_messages else self.shape
 
     @property
     def format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
         """The shape and type of a message on the wire."""
         if self.compressor is None:
             return self.shape, self.dtype
-        return (1, -(-self.shape[0] * self.size // _WORD.itemsize)), _WORD
+        return (1, -(-self._packed_shape[0] * self.size // _WORD.itemsize)), _WORD
 
     @property
     def feedback(self) -> bool:
@@ -311,7 +323,7 @@ class Channel:
         packed: NDArray[Any] = np.zeros((len(vectors), *self.format[0]), _WORD)
         if not len(vectors):
             return layout.unflatten(packed), copies
-        f, d = self.shape
+        f, d = self._packed_shape
         residual = vectors
         if self.compressor.feedback:
             shared_copies = layout.flatten(copies)
@@ -366,18 +378,19 @@ class Channel:
         With error feedback, ``copies`` (m, f, d) is updated in place.
         """
         assert self.compressor is not None
-        f, d = self.shape
-        messages = np.empty((len(rows), f, d), self.dtype)
+        f, d = self._packed_shape
         if not len(rows):
-            return messages
+            return np.empty((0, *self.shape), self.dtype)
         raw_bytes = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :]
         # A plain generator is the stream of one sender, so a single node then decodes message by message.
         step = 1 if self.compressor.draws and not count_nodes(self.view.rank) else len(rows)
+        chunks = []
         for start in range(0, len(rows), step):
             chunk_rows = rows[start : start + step]
             rng = (self._make_rng(senders[chunk_rows], rounds[chunk_rows]),) if self.compressor.draws else ()
             vectors = self.compressor.unpack(raw_bytes[chunk_rows].reshape(-1, self.size), d, self.dtype, *rng)
-            messages[start : start + step] = vectors.reshape(step, f, d)
+            chunks.append(np.asarray(vectors, self.dtype).reshape(step, *self.shape))
+        messages = chunks[0] if len(chunks) == 1 else np.concatenate(chunks)
         if len(copies):
             messages = copies[rows] + messages
             copies[rows] = messages

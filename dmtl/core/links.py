@@ -80,6 +80,8 @@ class Compressor(Component, ABC):
 
     draws: ClassVar[bool] = False
     """Whether the compressor needs a random stream, which both ends of a link share."""
+    _packs_whole_messages: ClassVar[bool] = False
+    """Whether the compressor gets each message as one long vector."""
 
     @default
     def feedback(self) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar, cast
 from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes
 from dmtl.core._needs import Payload
-from dmtl.core.types import Algorithm, Block, Mat, ModelState, Needs, Recovery, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Compressor, Mat, ModelState, Needs, Recovery, Task, Vec, View
 
 
 class Outer(ModelState, Protocol):
@@ -120,6 +120,10 @@ class Wrapped(Algorithm[O]):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of the wrapped method's messages."""
         return self.inner.message_shape(task)
+
+    def _choose_encoding(self, task: Task) -> Compressor | None:
+        """Return the method's encoding, unless the wrapper sends messages of its own, which have another layout."""
+        return self.inner._choose_encoding(task) if type(self).send is Wrapped.send else None
 
     def _limits_work(self, neighbours: int) -> bool:
         return self.inner._limits_work(neighbours)

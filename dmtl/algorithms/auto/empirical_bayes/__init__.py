@@ -25,6 +25,6 @@ moves towards this average as far as both the evidence and the loss of its rows 
 
 **The files.** ``method`` has the round. ``common_part`` has the trust, the duals and the proximal step, ``votes`` the
 gossip, ``posterior`` the average of the priors, and ``hedging`` the move away from the local model. ``spectrum``,
-``scaling`` and ``edges`` serve these. ``sealed`` begins the variant of ``auto`` that needs no honest majority. It and
-the remaining files can stay unread until a change concerns them.
+``scaling`` and ``edges`` serve these, and ``encoding`` packs a message. ``sealed`` begins the variant of ``auto`` that
+needs no honest majority. It and the remaining files can stay unread until a change concerns them.
 """

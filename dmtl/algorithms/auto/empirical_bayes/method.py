@@ -26,6 +26,7 @@ from dmtl.algorithms.auto.empirical_bayes.common_part import (
     update_duals,
 )
 from dmtl.algorithms.auto.empirical_bayes.edges import compute_differences, convert_duals, map_edges
+from dmtl.algorithms.auto.empirical_bayes.encoding import FoldEncoding
 from dmtl.algorithms.auto.empirical_bayes.hedging import (
     choose_posterior_share,
     count_dof,
@@ -169,6 +170,8 @@ class EmpiricalBayes(Algorithm[State]):
 
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 for 7 folds. With sealed=true also three
     records of at most 2 d + 66 numbers. Otherwise the first message holds the local model.
+    A number of a copy travels as four bits, which place it within its range in all copies. For 7 folds that is about a
+    seventh of the bytes of doubles. --compress replaces this encoding, and --stop and --tune send exact numbers.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
     with a covariance of low rank; the bounded duals are those of 'network-lasso'.
     """
@@ -200,6 +203,9 @@ class EmpiricalBayes(Algorithm[State]):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of a message, which holds the means, the directions and the votes."""
         return self.folds * self._count_fold_vectors(task) + self.message_votes(task), task.dim
+
+    def _choose_encoding(self, task: Task) -> FoldEncoding:
+        return FoldEncoding(self.message_shape(task), self.folds, self._count_fold_vectors(task), task.intercepts)
 
     def _message_folds(self) -> int:
         return self.folds

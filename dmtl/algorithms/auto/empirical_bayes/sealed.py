@@ -10,14 +10,15 @@ sender. For large classifiers that trust the majority it begins with the message
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._relay.seal import Author, Seals
+from dmtl.algorithms._relay.seal import SIGNATURE_BYTES, Author, Seals
 from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
 from dmtl.algorithms.auto.adaptive_gossip.method import State as GossipState
+from dmtl.algorithms.auto.empirical_bayes.encoding import FoldEncoding
 from dmtl.algorithms.auto.empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms.auto.empirical_bayes.method import (
     ROUNDS,
@@ -124,6 +125,11 @@ class Sealed(Algorithm[State]):
         """Return the number of vectors of votes and records."""
         vote_vector_count = self.has_primal_dual * self.primal_dual.message_votes(task) + bool(self.gossip)
         return vote_vector_count + _count_record_vectors(count_record_numbers(task), task.dim)
+
+    def _choose_encoding(self, task: Task) -> FoldEncoding:
+        encoding = self.primal_dual._choose_encoding(task)
+        records = RECORDS_PER_MESSAGE, count_record_numbers(task), SIGNATURE_BYTES
+        return replace(encoding, shape=self.message_shape(task), folds=self._message_folds(), records=records)
 
     def _message_folds(self) -> int:
         return self.has_primal_dual * self.primal_dual.folds

@@ -94,8 +94,10 @@ def test_many_classes_on_a_ring_gain_as_much_with_directions_as_without():
     assert 1 - with_them > 0.8 * (1 - without) > 0
 
 
+@pytest.mark.usefixtures("exact_messages")
 def test_a_shift_and_a_scale_of_the_targets_change_the_models_alike():
-    rows, plain = similar()
+    rows = drawn()
+    plain = models(rows)
     moved = [replace(data, y=300 * data.y + 1e4, test_y=300 * data.test_y + 1e4) for data in rows]
     shifted = models(moved)
     shifted[:, -1] -= 1e4
@@ -152,8 +154,10 @@ def test_one_false_vote_does_not_steer_a_rank_whose_targets_are_all_equal(log_va
     assert abs(attacked - honest) < 3
 
 
+@pytest.mark.usefixtures("exact_messages")
 def test_a_common_factor_of_all_weights_changes_no_model():
-    rows, plain = similar()
+    rows = drawn()
+    plain = models(rows)
     weights = RowValues(np.full(10, 1e5), np.zeros(0), np.ones(200))
     np.testing.assert_allclose(models([replace(data, weights=weights) for data in rows]), plain, atol=1e-6)
 
@@ -216,7 +220,7 @@ def test_targets_without_noise_are_met_and_constant_ones_too():
 def test_messages_are_linear_in_the_features_and_more_features_than_rows_gain():
     rows = drawn(rows=40, features=120, ranks=6)
     result = dmtl.simulate("complete", [build_linear_task(data) for data in rows], "empirical-bayes", curves=False)
-    assert result.message_bytes == (6 * 5 + 1) * 121 * 8
+    assert result.message_bytes < 0.16 * (6 * 5 + 1) * 121 * 8
     assert against_alone(rows, result.models) < 0.75
 
 

@@ -83,6 +83,7 @@ def test_rows_support_a_force_towards_their_optimum_only_while_the_mean_is_too_s
 
 
 @pytest.mark.parametrize(("graph", "is_limited"), [(GRAPH, True), ("ring", False)])
+@pytest.mark.usefixtures("exact_messages")
 def test_the_aimed_pull_spares_the_directions_where_work_is_limited(graph, is_limited):
     tasks = [build_linear_task(data) for data in drawn()]
     result = dmtl.simulate(graph, tasks, "empirical-bayes", byzantine=[1], attack="forge:aim=pull", curves=False)
