@@ -140,7 +140,10 @@ class Algorithm(Method, Generic[S]):
         return 1, task.dim
 
     def _choose_encoding(self, task: Task) -> Compressor | None:
-        """Return the method's own encoding of its messages, if it has one. A compressor of the user replaces it."""
+        """Return the method's own encoding of its messages, if it has one. A compressor of the user replaces it.
+
+        A message that repeats one number must arrive unchanged, because the checks of a stopping rule send such.
+        """
         return None
 
     def _limits_work(self, neighbours: int) -> bool:

@@ -101,7 +101,7 @@ class ByHand:
                 for row, source in enumerate(node.view.sources):
                     index = self.nodes[source].view.targets.index(node.view.rank)
                     common, edges = sent[source]
-                    box.received[row] = np.reshape(common, node.message_shape) if edges is None else edges[index]
+                    box.received[row] = np.reshape(common, node.message_format[0]) if edges is None else edges[index]
             trio = zip(self.nodes, self.states, self.boxes, strict=True)
             self.states = [node.step(state, box.open()) for node, state, box in trio]
 
@@ -136,6 +136,7 @@ def test_a_run_that_is_saved_and_resumed_ends_like_a_whole_one(spec):
 @pytest.mark.parametrize("spec", ALGORITHMS)
 def test_messages_have_the_announced_shape_and_no_function_writes_to_its_input_or_keeps_a_buffer(spec):
     (node, *_) = network(GRAPHS["random"], made(spec), quadratics(8))
+    node.channel = None  # These are the vectors before a method's own encoding.
     state = node.start()
     for value in flatten_to_arrays(state.model).values():
         value.flags.writeable = False
@@ -177,6 +178,7 @@ def test_renumbering_the_ranks_renumbers_the_models(spec):
 @pytest.mark.parametrize("spec", ALGORITHMS)
 def test_invalid_messages_never_reach_the_model(spec):
     (node, *_) = network(GRAPHS["ring"], made(spec), quadratics(8), Median())
+    node.channel = None  # These are the vectors after a method's own encoding.
     state, box = node.start(), node.mailbox()
     for bad in (make_silence_marker(np.float64), np.nan, np.inf, 1e300):
         for _ in range(3):

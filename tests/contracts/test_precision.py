@@ -20,5 +20,7 @@ def test_models_and_messages_stay_in_single_precision(name):
     nodes = [made.node(rank) for rank in range(4)]
     for node, state in zip(nodes, run_nodes(nodes, 6), strict=True):
         outbox, _ = node.send(state, state.inbox)
+        if node.channel and node.channel.compressor:  # The method has an encoding of its own.
+            outbox = outbox._replace(common=node.algorithm.send(state.model, state.view))
         assert {part.dtype.name for part in (state.x, *outbox.common)} == {"float32"}
         assert outbox.edges is None or outbox.edges.dtype == np.float32

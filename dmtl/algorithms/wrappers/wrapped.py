@@ -122,8 +122,9 @@ class Wrapped(Algorithm[O]):
         return self.inner.message_shape(task)
 
     def _choose_encoding(self, task: Task) -> Compressor | None:
-        """Return the method's encoding, unless the wrapper sends messages of its own, which have another layout."""
-        return self.inner._choose_encoding(task) if type(self).send is Wrapped.send else None
+        """Return the method's encoding, unless the wrapper's messages have another shape."""
+        encoding = self.inner._choose_encoding(task)
+        return encoding if encoding and self.message_shape(task) == self.inner.message_shape(task) else None
 
     def _limits_work(self, neighbours: int) -> bool:
         return self.inner._limits_work(neighbours)

@@ -68,7 +68,7 @@ def choose_failure_handling(plan: Plan, node: Node) -> Handling:
     obstacles = {
         "with Byzantine ranks": plan.byzantine,
         "with a screen": not plan.screen.linear,
-        "with compressed messages": plan.compressor,
+        "with compressed messages": node.channel and node.channel.compressor,
         "with --stream": config.stream,
         "on a directed graph": plan.topology.directed,
         f"with {describe_unreliability(plan.conditions, config)}": describe_unreliability(plan.conditions, config),

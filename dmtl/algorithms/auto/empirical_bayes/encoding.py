@@ -3,7 +3,8 @@
 The folds are nearly equal copies of the common mean and its directions. So each number travels as the centre and the
 radius of its values in all folds, and four bits for its place in each fold. The error is a fifteenth of the radius,
 whatever the unit of the number. The rounding of a centre only adds to the radius. A message depends on no earlier one,
-so it may be late or lost. Sealed records lose nothing.
+so it may be late or lost. Sealed records lose nothing, and neither does a message that only repeats one number, as the
+checks of a stopping rule do.
 """
 
 from __future__ import annotations
@@ -69,6 +70,9 @@ class FoldEncoding(Compressor):
             packed["headers"] = headers
             packed["signatures"] = np.fmin(np.fmax(signatures, 0), np.iinfo(np.uint16).max)
             packed["payloads"] = payloads
+        if (vectors[:, 0] == vectors[:, -1]).any():
+            packed["is_constant"] = (vectors == vectors[:, :1]).all(axis=1)
+            packed["unit"] = np.where(packed["is_constant"], vectors[:, 0], packed["unit"])
         return packed.view(np.uint8).reshape(len(vectors), -1)
 
     @np.errstate(all="ignore")
@@ -85,6 +89,8 @@ class FoldEncoding(Compressor):
         if self.records[0]:
             for part, name in zip(self._split_records(vectors), ("headers", "signatures", "payloads"), strict=True):
                 part[...] = packed[name]
+        for row in packed["is_constant"].nonzero()[0]:
+            vectors[row] = packed["unit"][row]
         return vectors
 
     def _split_records(self, vectors: Mat) -> list[Block]:
@@ -153,13 +159,16 @@ def _make_layout(encoding: FoldEncoding, dtype: np.dtype[Any]) -> np.dtype[Any]:
     fold_length, others_start, records_start = encoding._bounds
     slope_count = d - encoding.intercepts
     direction_shape = encoding.fold_vectors - 1, slope_count
-    fields: list[tuple[Any, ...]] = [("others", dtype, (records_start - others_start,))]
+    fields: list[tuple[Any, ...]] = [
+        ("is_constant", np.uint8),
+        ("unit", dtype),  # The unit of the folds, or the number of a constant message.
+        ("others", dtype, (records_start - others_start,)),
+    ]
     if encoding.folds:
         fields += [
             ("codes", np.uint8, (-(-fold_length // 2),)),
             ("directions", np.uint16, direction_shape),
             ("direction_radii", np.uint16, direction_shape),
-            ("unit", dtype),
             ("intercepts", dtype, (encoding.intercepts,)),  # They may be far larger than the noise.
             ("slopes", np.float32, (slope_count,)),
             ("mean_radii", np.float32, (d,)),

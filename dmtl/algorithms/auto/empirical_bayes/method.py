@@ -171,7 +171,7 @@ class EmpiricalBayes(Algorithm[State]):
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 for 7 folds. With sealed=true also three
     records of at most 2 d + 66 numbers. Otherwise the first message holds the local model.
     A number of a copy travels as four bits, which place it within its range in all copies. For 7 folds that is about a
-    seventh of the bytes of doubles. --compress replaces this encoding, and --stop and --tune send exact numbers.
+    seventh of the bytes of doubles. --compress replaces this encoding.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
     with a covariance of low rank; the bounded duals are those of 'network-lasso'.
     """

@@ -62,6 +62,11 @@ def test_a_number_that_is_not_finite_arrives_as_such(value, vector):
     assert not np.isfinite(transmit(message)).all()
 
 
+@pytest.mark.parametrize("value", [0.1, -1e-300, np.inf])
+def test_a_message_of_one_number_arrives_unchanged(value):
+    assert (transmit(np.full(FOLDS.shape, value)) == value).all()
+
+
 def test_any_bytes_can_be_decoded():
     raw = np.random.default_rng(0).integers(256, size=(500, FOLDS.size(115, np.float64)), dtype=np.uint8)
     assert FOLDS.unpack(raw, 115, np.float64).shape == (500, 115)
@@ -77,9 +82,8 @@ def test_sealed_records_arrive_unchanged_in_a_quarter_of_the_bytes():
     assert node.message_bytes < 0.25 * message.nbytes
 
 
-def test_the_default_sends_under_15_percent_and_a_wrapper_with_messages_of_its_own_sends_exact_numbers():
+def test_the_default_sends_under_15_percent_of_its_doubles():
     assert plan_nodes(algorithm="empirical-bayes")[0].message_bytes < 0.15 * 36 * 21 * 8
-    assert plan_nodes(algorithm="empirical-bayes", stop="settled=0.1%")[0].message_bytes == 36 * 21 * 8
 
 
 def test_the_exact_messages_in_transit_of_format_21_are_encoded(monkeypatch):
