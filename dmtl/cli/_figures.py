@@ -81,10 +81,12 @@ class Request(NamedTuple):
 
     def _list_kinds(self) -> Sequence[str]:
         """Return the kinds of the requested figures. Without ``--plot`` that is curves, or a metric along a setting."""
+        from dmtl.study._plots._along import has_varied_budget
         from dmtl.study._plots.drawing import CURVE_AXES
 
         is_setting = self.along not in ("", *CURVE_AXES) or (self.sweep and self.along in self.sweep.grid.over)
-        return self.plots or ["along" if is_setting else "convergence"]
+        is_budget = self.along == "bytes" and self.sweep and has_varied_budget(self.sweep)
+        return self.plots or ["along" if is_setting or is_budget else "convergence"]
 
     def write(self, sources: Sequence[Source], folder: Path) -> None:
         """Write the requested figures into the ``--figure`` file, or else as PNG and PDF into ``folder``.

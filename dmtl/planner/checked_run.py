@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 import numpy as np
@@ -211,11 +211,9 @@ class Plan:
     def settle(self) -> None:
         """Compute the shared hashes, scales, step sizes and strengths. With several processes it is collective."""
         hash_data(self)
-        # The `algorithm` of a central method is not an Algorithm, and has no step size.
-        has_common_step = isinstance(self.algorithm, Algorithm) and self.algorithm.common_step
         for variant in self._generate_variants():
             variant._data.agree_on_preprocessing()
-            if has_common_step:
+            if self._has_common_step:
                 variant._tasks.gather_lipschitz_constants(variant.method)
             variant._resolve_strengths()
         self._set_up_method()
@@ -412,6 +410,11 @@ class Plan:
             return copy_plan(self, info=info, setup=lambda _: self._set_up_method())
         return copy_plan(self, info=info, algorithm=bind_and_wrap(self.method, self.config, info))
 
+    @property
+    def _has_common_step(self) -> bool:
+        """Whether all ranks agree on the default step. The ``algorithm`` of a central method is not an Algorithm."""
+        return isinstance(self.algorithm, Algorithm) and self.algorithm.common_step
+
     @cached_property
     def _cache(self) -> TaskCache:
         return TaskCache(Builder(bool(self.config.tune)))
@@ -488,6 +491,8 @@ class Plan:
             else:
                 variant = self._get_variant(indices, is_final)
                 task = variant._tasks.get(rank)
+            if (step_factor := variant.config.planning.step_factor) != 1 and not self._has_common_step:
+                task = cast(Any, task).with_longer_steps(step_factor)  # Each rank derives its step from its own task.
             method = variant._factory.make_method(rank, task, variant._tasks.is_stochastic(task), trial=not is_final)
             return wrappers.Choice(method, task)
 
@@ -514,7 +519,7 @@ class Plan:
         variants: dict[tuple[Indices, bool], Plan] = vars(self).setdefault("_variants", {})
         if (indices, is_final) not in variants:
             config, method, task = self._grid.configure_variant(indices, is_final)
-            if is_final and config.planning.step_factor > 1:
+            if is_final and config.planning.step_factor > 1 and self._has_common_step:
                 config = self._limit_step_to_trials(config)
             algorithm = bind_and_wrap(method, self.config, self.info)
             variants[indices, is_final] = copy_plan(self, config=config, method=method, task=task, algorithm=algorithm)
@@ -550,9 +555,8 @@ def _is_personal(plan: Plan) -> bool:
 
 def warn_of_short_step(plan: Plan) -> list[str]:
     """Return a warning if the common scale lets a few ranks shorten the default step of all. Call ``agree`` first."""
-    has_common_step = isinstance(plan.algorithm, Algorithm) and plan.algorithm.common_step
     is_linear = (plan.config.task or {}).get("name") in LINEAR_LOSSES
-    is_default = has_common_step and is_linear and plan.method.step_size is None
+    is_default = plan._has_common_step and is_linear and plan.method.step_size is None
     if not is_default or plan.byzantine or not plan._final_plan._data.has_large_column():
         return []
     if not (factor := plan._final_plan._factory.step_shortening) >= _MAX_STEP_SHORTENING:

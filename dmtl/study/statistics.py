@@ -42,7 +42,7 @@ from dmtl.study._scored_ranks import (
     restrict_to_common_ranks,
 )
 from dmtl.study._setup import describe_setup
-from dmtl.study._tuning import describe_unequal_tuning
+from dmtl.study._tuning import describe_tuning_costs, describe_unequal_tuning
 from dmtl.study._untested import describe_untested_cells
 
 CONFIDENCE_LEVEL = 0.95
@@ -422,6 +422,7 @@ def _tabulate_metric(scored_results: Sequence[Result], over: Mapping[str, Sequen
     if reasons := explain_missing_stars([*filter(layout.includes, scored_results)], metric):
         notes += reasons
         table = table._replace(cells={key: cell._replace(best=False) for key, cell in table.cells.items()})
+    notes += describe_tuning_costs([*filter(layout.includes, scored_results)], metric)
     if metric == "seconds" and not has_loops(scored_results):
         notes.append(Note("Runs with equal rows share local fits of classes and counts, for which the first one pays."))
     personalised_positions = {

@@ -303,12 +303,18 @@ class Decomposed(LeastSquaresTask):
     """(r,) X'y/m in the basis of the eigenvectors."""
     hessian: Mat | None
     """(d, d) H in double precision, or None if there are more columns than rows."""
+    step_factor: float = 1.0
+    """The factor by which a trial of ``--tune`` lengthens the steps that follow from ``smoothness``."""
     direct_prox: ClassVar[bool] = True
 
     @property
     def smoothness(self) -> float:
         """The Lipschitz constant of the full-batch gradient, sigma_max^2 / m + l2."""
-        return float(self.values[-1]) if len(self.values) else self.ridge
+        return (float(self.values[-1]) if len(self.values) else self.ridge) / self.step_factor
+
+    def with_longer_steps(self, factor: float) -> Decomposed:
+        """Return the task with its Lipschitz constant divided by ``factor``."""
+        return replace(self, step_factor=factor)
 
     @property
     def strong_convexity(self) -> float:

@@ -58,6 +58,10 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         """Return the new values of the fields that change if ``shift`` is added to every eigenvalue of the Hessian."""
         return {"smoothness": cast(Any, self).smoothness + shift}
 
+    def with_longer_steps(self, factor: float) -> Self:
+        """Return a smooth task with its Lipschitz constant divided by ``factor``, so that default steps are longer."""
+        return cast(Self, replace(cast(Any, self), smoothness=cast(Any, self).smoothness / factor))
+
     def window(self, first: int, last: int) -> Self:
         """Return the task with only the training rows ``first`` to ``last - 1``, and without a stored minimiser."""
         task = RidgeTask.window(self, first, last)

@@ -6,7 +6,7 @@ chosen values.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, NamedTuple, cast
@@ -20,6 +20,8 @@ from dmtl.core._batched.task import BatchedTask
 from dmtl.core._batched.values import SplitError
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
+TUNING_ROUNDS = "tuning_rounds"
+"""The metric of a tuned run with the round in which its final run began. The trials do not report it."""
 LOSS_TIE_RATIO = 1.02
 """The ratio up to which two held-out losses count as equally good."""
 
@@ -139,6 +141,11 @@ class Tuned(Wrapped[State]):
     def done(self, state: State) -> bool:
         """Return whether the final run has ended."""
         return state.over
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
+        """Return the current run's metrics, and in the final run also the rounds that came before it."""
+        metrics = Wrapped.metrics(self, state, view)
+        return {**metrics, TUNING_ROUNDS: state.began} if state.stage == len(state.losses) else metrics
 
     def list_labels(self, state: Any) -> list[str]:
         """Return the label of the current value of each setting."""

@@ -304,24 +304,32 @@ def search_path(path: Path, scores: Vec, tries_all: bool) -> tuple[int, bool]:
     """
     if path.stride:
         return descend_path(path, scores)
-    low = path.before
-    high = len(scores) - path.after
     is_untried = np.isnan(scores)
     if tries_all and is_untried.any():
         return int(is_untried.argmax()), False
-    while not is_untried[low:high].any():
-        grid_scores = scores[low:high]
+    low, high = extend_grid(path, scores)
+    grid_scores = scores[low:high]
+    if is_untried[low:high].any():
+        return low + int(is_untried[low:high].argmax()), False
+    if not grid_scores.any():  # All scores are equal, so keep the default.
+        return path.first, True
+    if path.prefers_first:
+        rivals = [index for index in range(low, high) if scores[index] <= grid_scores.min() + _CLEAR_GAIN]
+        return min(rivals, key=lambda index: (abs(index - path.first), scores[index])), True
+    # Far out the losses are flat and methods slow, so a value beyond the initial grid must be clearly better.
+    order = [*range(path.before, high), *reversed(range(low, path.before))]
+    return next(index for index in order if scores[index] <= grid_scores.min() + np.log(LOSS_TIE_RATIO)), True
+
+
+def extend_grid(path: Path, scores: Vec) -> tuple[int, int]:
+    """Return the start and the end of the values that count: the initial grid, extended while one of its ends wins."""
+    low = path.before
+    high = len(scores) - path.after
+    while high - low > 1 and not np.isnan(grid_scores := scores[low:high]).any():
         if low and grid_scores[0] < grid_scores[1:].min() - SCORE_TOLERANCE:
             low -= 1
         elif high < len(scores) and grid_scores[-1] < grid_scores[:-1].min() - SCORE_TOLERANCE:
             high += 1
-        elif not grid_scores.any():  # All scores are equal, so keep the default.
-            return path.first, True
-        elif path.prefers_first:
-            rivals = np.flatnonzero(scores <= scores.min() + _CLEAR_GAIN).tolist()
-            return min(rivals, key=lambda index: (abs(index - path.first), scores[index])), True
         else:
-            # Far out the losses are flat and methods slow, so a value beyond the initial grid must be clearly better.
-            order = [*range(path.before, high), *reversed(range(low, path.before))]
-            return next(index for index in order if scores[index] <= grid_scores.min() + np.log(LOSS_TIE_RATIO)), True
-    return low + int(is_untried[low:high].argmax()), False
+            break
+    return low, high

@@ -13,7 +13,9 @@ they, and runs with ``--held-out`` or few ``--rounds``, judge a coarser grid on 
 training rows. With few rows, one split can choose much worse than the default.
 
 ``--rounds`` is the length of each trial and of the final run, and a stated ``--stop`` ends each of them. ``KEY@N``
-tries N values around the setting's own, and takes the nearest within 1 % of the best. A default step size is 100%.
+tries N values around the setting's own, and takes the nearest within 1 % of the best. ``KEY@N+`` has a further
+value at each end, which counts only if that end wins. A step size that follows from the curvature is 100%, and a
+schedule such as ``<=0.1/sqrt(t)`` keeps its form.
 
 Runs with Byzantine ranks or a screen always have one split. Their trials take 200 rounds by default, and
 ranks may choose differently. Methods with exact sums refuse ``--tune`` with Byzantine ranks. A screened penalty keeps
@@ -30,6 +32,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dmtl.algorithms import wrappers
 from dmtl.core._component import Component
 from dmtl.core.errors import ConfigError, DmtlError, make_unknown_name_error
+from dmtl.core.lazy import is_instance_of
+from dmtl.core.schedules import is_limit
 from dmtl.core.strengths import Scaled, is_relative
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method
@@ -82,15 +86,30 @@ _STRENGTH = "strength"
 _STEP_SIZE = "step_size"
 _DECADES = {_STRENGTH: (2, 2), _RIDGE: (3, 1)}
 """The powers of ten above and below a setting's value that ``KEY@N`` spans. Other settings have one of each."""
+_LIMIT_DECADES = 1.5, 0.5
+"""Those of an upper limit on the step size. A limit cannot make a method diverge, so most of its grid lies above."""
+_MIN_EXTENSION = 0.5
+"""The least distance, in powers of ten, from the end of a grid to the value that extends it."""
+_SCHEDULE = re.compile(r"(<=)?([\d.]+(?:e[-+]?\d+)?)([/*].*)?")
+"""The parts of a step size as text: the sign of a limit, the first value, and the decay."""
+_SMOOTH_LOSSES = (
+    "dmtl.tasks.least_squares:LeastSquares",
+    "dmtl.tasks.logistic:Logistic",
+    "dmtl.tasks.softmax:Softmax",
+    "dmtl.tasks._poisson:Poisson",
+)
+"""The losses whose tasks can lengthen the step that each rank derives from its own curvature."""
 _DEFAULT_COUNT = 5
 """The number of values of a setting that has no grid of its own."""
+
+_Change = Callable[[Method, TaskSettings], tuple[Method, TaskSettings]]
 
 
 class Candidates(NamedTuple):
     """The search path of each hyperparameter, and the functions that apply its values to the method and the task."""
 
     paths: tuple[wrappers.Path, ...]
-    changes: tuple[tuple[Callable[[Method, TaskSettings], tuple[Method, TaskSettings]], ...], ...]
+    changes: tuple[tuple[_Change, ...], ...]
     """For each path and each of its values, a function that returns the method and the task with that value."""
 
     def apply_values(self, indices: Sequence[int], method: Method, task: TaskSettings) -> tuple[Method, TaskSettings]:
@@ -115,7 +134,7 @@ class Candidates(NamedTuple):
 def parse_candidates(
     text: str, method: Method, task: TaskSettings, has_open_ends: bool = False, is_fine: bool = False
 ) -> Candidates:
-    """Parse ``--tune``: ``auto``, ``KEY``, ``KEY@N`` or ``KEY=V1:V2``, or several of these joined by commas.
+    """Parse ``--tune``: ``auto``, ``KEY``, ``KEY@N``, ``KEY@N+`` or ``KEY=V1:V2``, or several joined by commas.
 
     ``auto`` tunes the strength of the method's penalties, if it has any, and then the task's ridge. With
     ``has_open_ends`` these two grids are extended while the best value is at an end. A grid that the user gives is
@@ -136,12 +155,19 @@ def parse_candidates(
 
 def list_automatic_settings(method: Method, task: TaskSettings) -> list[str]:
     """Return the settings that a study tunes without being told. ``auto`` in a single run leaves out the step size."""
-    has_step_size = _has_default_step(method) or (_has_field(method, _STEP_SIZE) and type(method.step_size) is float)
+    has_schedule = _has_field(method, _STEP_SIZE) and isinstance(method.step_size, float | str)
+    has_step_size = has_schedule or _has_common_step(method) or has_rankwise_step(method, task)
     presence = {_STEP_SIZE: has_step_size, _STRENGTH: bool(_get_strengths(method)), _RIDGE: _has_ridge(task)}
     return [key for key, is_present in presence.items() if is_present]
 
 
-def _has_default_step(method: Method) -> bool:
+def has_rankwise_step(method: Method, task: TaskSettings) -> bool:
+    """Return whether the method derives its step size from the curvature of a linear task while it runs."""
+    is_open = _has_field(method, _STEP_SIZE) and method.step_size is None and not _has_common_step(method)
+    return is_open and any(is_instance_of(task, loss) for loss in _SMOOTH_LOSSES)
+
+
+def _has_common_step(method: Method) -> bool:
     """Return whether the ranks agree on the method's step size before round 0."""
     return getattr(method, "common_step", False) is True and _has_field(method, _STEP_SIZE) and method.step_size is None
 
@@ -223,32 +249,56 @@ def _parse_path(
 
 
 def _spread_values(text: str, method: Method, task: TaskSettings) -> tuple[wrappers.Path, tuple[Any, ...]]:
-    """Return the path and the changes of ``KEY@N``: N values at equal ratios, one of which is the setting's own."""
-    key, _, count_text = text.partition("@")
+    """Return the path and the changes of ``KEY@N``: N values at equal ratios, one of which is the setting's own.
+
+    ``KEY@N+`` has one more beyond each end. Values that the method or the task refuses are left out.
+    """
+    key, _, count_text = text.removesuffix("+").partition("@")
     count = int(count_text) if re.fullmatch("[0-9]{1,2}", count_text) else _DEFAULT_COUNT
     if count < 2 or ("@" in text and count_text != str(count)):
         raise ConfigError(f"--tune {text}: the number of values must be from 2 to 99, as in {key}@5.")
-    above, below = _DECADES.get(key, (1, 1))
+    has_limit = key == _STEP_SIZE and is_limit(getattr(method, key, ""))
+    above, below = _LIMIT_DECADES if has_limit else _DECADES.get(key, (1, 1))
     spacing = (above + below) / (count - 1)
-    first = round(above / spacing)
-    factors = [float(f"{10 ** (spacing * (first - index)):.3g}") for index in range(count)]
-    changes: tuple[Any, ...]
+    grid = [spacing * (round(above / spacing) - index) for index in range(count)]
+    extension = max(spacing, _MIN_EXTENSION)
+    powers = [grid[0] + extension, *grid, grid[-1] - extension] if text.endswith("+") else grid
+    candidates = {
+        power: candidate
+        for power in powers
+        if (candidate := _scale_setting(key, float(f"{10**power:.3g}"), method, task))
+    }
+    labels, changes = zip(*candidates.values(), strict=True)
+    before = sum(power > grid[0] for power in candidates)
+    after = sum(power < grid[-1] for power in candidates)
+    return wrappers.Path(labels, [*candidates].index(0), before, after, prefers_first=True), changes
+
+
+def _scale_setting(key: str, factor: float, method: Method, task: TaskSettings) -> tuple[str, _Change] | None:
+    """Return the label and the change of a setting's value times ``factor``, or None if that is not allowed."""
     if key == _STRENGTH and _get_strengths(method):
-        labels = tuple(_describe_strengths(_scale_strengths(method, factor)) for factor in factors)
-        changes = tuple(lambda m, t, by=factor: (_scale_strengths(m, by), t) for factor in factors)
-    elif key == _STEP_SIZE and _has_default_step(method):
-        labels = tuple(f"{key}={100 * factor:g}%" for factor in factors)
-        changes = (lambda m, t: (m, t),) * count
+        return _describe_strengths(_scale_strengths(method, factor)), lambda m, t: (_scale_strengths(m, factor), t)
+    if key == _STEP_SIZE and (_has_common_step(method) or has_rankwise_step(method, task)):
+        return f"{key}={100 * factor:g}%", lambda m, t: (m, t)  # See ``find_step_factor``.
+    owner = _find_owner(key, method, task)
+    value = getattr(owner, key)
+    if key == _RIDGE and _has_ridge(task):
+        value = float(value or 1e-3)
+    if key == _STEP_SIZE and isinstance(value, str) and (parts := _SCHEDULE.fullmatch(value.replace(" ", ""))):
+        value = f"{parts[1] or ''}{float(parts[2]) * factor:.3g}{parts[3] or ''}"
+    elif isinstance(value, float) and value:
+        value = float(f"{value * factor:.3g}")
     else:
-        value = getattr(_find_owner(key, method, task), key)
-        if key == _RIDGE and _has_ridge(task):
-            value = float(value or 1e-3)
-        if not (isinstance(value, float) and value):
-            raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
-        values = ":".join(f"{value * factor:.3g}" for factor in factors)
-        path, changes = _parse_path(f"{key}={values}", method, task, False, False)
-        labels = path.labels
-    return wrappers.Path(labels, first, prefers_first=True), changes
+        raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
+    try:
+        replace(owner, **{key: value})
+    except (DmtlError, ValueError):
+        if factor == 1:
+            raise
+        return None
+    if owner is method:
+        return _describe_value(key, value), lambda m, t: (replace(m, **{key: value}), t)
+    return _describe_value(key, value), lambda m, t: (m, replace(t, **{key: value}))
 
 
 def _find_owner(key: str, method: Method, task: TaskSettings) -> Any:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from statistics import median
 from typing import Any
 
 from dmtl.core.errors import ConfigError
+from dmtl.planner.refinements.byte_budget import parse_bytes
 from dmtl.results.report._canvas import WIDTHS
 from dmtl.study._figures import compose_caption, draw_curves, name_line
 from dmtl.study._joint_table import spell_out_rows
@@ -15,13 +17,14 @@ from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study.statistics import METHOD_SETTINGS
 from dmtl.study.tables import format_table
 
+_BYTE_UNITS = {"GB": 10**9, "MB": 10**6, "kB": 10**3, "B": 1}
 _NUMBER = r"(?<![\w.])(-?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?)(%|[kMG]?B|/t)?(?![\w.])"
 """A number and its unit, which are no part of a longer word."""
 
 
 def draw_chart(sweep: Sweep, width: int) -> Chart:
     """Return the chart, with a line for each method, and a panel for each other varied condition."""
-    setting = sweep.along
+    setting = "stop" if sweep.along == "bytes" and has_varied_budget(sweep) else sweep.along
     if setting not in sweep.grid.over:
         sweep = _split_off_setting(sweep, setting)
     grid, layout = sweep.grid._replace(has_baseline=False), sweep.layout
@@ -41,7 +44,8 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         layout = layout._replace(rows=("method",))
     table = make_table(grid, results, layout)
     panels = {*map(layout.get_group, table.rows)}
-    figure = draw_curves(table, WIDTHS[width or min(len(panels), 2)], (), positions, f"{setting}, {unit}".strip(", "))
+    name = "budget of a rank" if setting == "stop" and has_varied_budget(sweep) else setting
+    figure = draw_curves(table, WIDTHS[width or min(len(panels), 2)], (), positions, f"{name}, {unit}".strip(", "))
     records = [
         {"panel": ", ".join(layout.get_group(row)), "line": name_line(layout.rows, row), "setting": setting}
         | {"value": positions[column], "metric": table.get_metric(row, column), "mean": cell.mean}
@@ -53,8 +57,18 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     return Chart(figure, records, compose_caption(table._replace(notes_file="the study")), format_table(table, "text"))
 
 
+def has_varied_budget(sweep: Sweep) -> bool:
+    """Return whether the included runs of a study differ in their budget of bytes, and all have one."""
+    labels = sweep.layout.where.get("stop", sweep.grid.over.get("stop", ()))
+    return len(labels) > 1 and all(label.startswith("bytes=") for label in labels)
+
+
 def _read_positions(setting: str, labels: Sequence[str]) -> tuple[dict[str, float], str]:
     """Return the number in each label and their unit. Raise ConfigError unless the labels differ in just that."""
+    if setting == "stop" and all(label.startswith("bytes=") for label in labels) and len(labels) > 1:
+        budgets = {label: parse_bytes(label) for label in labels}
+        unit, size = next((unit, size) for unit, size in _BYTE_UNITS.items() if size <= median(budgets.values()))
+        return {label: budget / size for label, budget in budgets.items()}, unit
     numbers = {
         label: re.findall(_NUMBER, "0" if (setting, label) == ("byzantine", "none") else label) for label in labels
     }

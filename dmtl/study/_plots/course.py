@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -12,7 +13,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl.algorithms.wrappers.tuned import TUNING_ROUNDS
 from dmtl.core.errors import DmtlError
+from dmtl.core.loop import is_record_due
 from dmtl.core.message_status import DESCRIPTIONS
 from dmtl.core.node import NodeState
 from dmtl.core.types import Algorithm, Mat, Vec
@@ -24,13 +27,16 @@ from dmtl.planner.common.saved_models import read_models
 from dmtl.planner.plan import Plan
 from dmtl.results.recorder import collect_diagnostics
 from dmtl.results.scores.hindsight import refuse_code
+from dmtl.results.scores.metric import AUC, are_classes_rare
 from dmtl.results.scores.reader import Run
 from dmtl.results.storage.folder import open_atomically, to_json_value, translate_write_errors
 from dmtl.results.verdict.metrics import compute_series
 from dmtl.runtime._node_batches import States
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer, TrustLog
+from dmtl.runtime.runner import Runner
 from dmtl.settings.stored_code import list_import_paths
+from dmtl.study._metrics import measure_auc, measure_minority_share
 
 CURVES_FOLDER = "curves"
 """The folder in which a study has a file for each run."""
@@ -39,6 +45,8 @@ MAX_DRAWN_RANKS = 200
 MAX_DRAWN_FEATURES = 30
 _LINEAR_LOSSES = ("hinge", "least-squares", "logistic", "negative-binomial", "poisson", "softmax")
 _MAX_FILE_BYTES = 2**28
+FINAL_EVALUATIONS = 20
+"""The evaluations that the final run of ``--tune`` gets at least, if it has so many rounds."""
 
 
 class Member(msgspec.Struct):
@@ -69,6 +77,8 @@ class Course(msgspec.Struct):
     relation: str = ""
     """The name of the similarity measure in ``Member.relations``."""
     topology: dict[str, Any] = {}
+    has_rare_classes: bool = False
+    """Whether the AUC judges the run, so that it is among the curves."""
 
     def __post_init__(self) -> None:
         """Drop incomplete curves, add the accuracy, and raise ValueError if a member's numbers do not fit together."""
@@ -85,6 +95,18 @@ class Course(msgspec.Struct):
             )
             if not (has_valid_ranks and has_valid_lengths and len(member.trust) == len(member.sources)):
                 raise ValueError(f"the numbers of rank {member.rank} do not fit together")
+
+    def select_final_run(self) -> Course:
+        """Return the course without the trials of ``--tune``, whose rounds, bytes and seconds then count from zero."""
+        curves = {name: np.array(values, float) for name, values in self.curves.items()}
+        if not np.isfinite(starts := curves.pop(TUNING_ROUNDS, np.empty(0))).any():
+            return self
+        rounds = curves["rounds"]
+        start = np.ceil(np.nanmax(starts))
+        for name in curves.keys() & {"rounds", "bytes", "seconds"}:
+            curves[name] = curves[name] - np.interp(start, rounds, curves[name])
+        final_curves = {name: to_json_value(values[rounds >= start].tolist()) for name, values in curves.items()}
+        return msgspec.structs.replace(self, curves=final_curves)
 
     def write(self, study: Path, key: str) -> None:
         """Store the course in the folder ``study``, in a file that is named after the ``key`` of its run."""
@@ -141,8 +163,13 @@ def read_course(run: Run) -> Course:
 class CourseLog(Observer):
     """An observer that records the course of a run whose ranks are all in this process."""
 
-    def __init__(self, plan: Plan, objective: Callable[[Mat], float] | None = None) -> None:
-        """The ``objective`` is a function of the honest ranks' models, which are its columns."""
+    def __init__(self, plan: Plan, objective: Callable[[Mat], float] | None = None, with_auc: bool = False) -> None:
+        """The ``objective`` is a function of the honest ranks' models, which are its columns.
+
+        The AUC is costly, and is recorded only ``with_auc`` or if classes are rare.
+        """
+        self._with_auc = with_auc
+        self._has_rare_classes = False
         self._plan = plan
         self._objective = objective
         self._start_time = perf_counter()
@@ -179,9 +206,17 @@ class CourseLog(Observer):
         bound = method.optimality_gap(states[0].model) if has_bound else None
         common_metrics = {"rounds": round, "seconds": perf_counter() - self._start_time}
         common_metrics |= {} if bound is None else {"bound": bound}
+        if not round:
+            self._has_rare_classes = are_classes_rare(measure_minority_share(self._plan, evaluation.nodes))
+        final_start = _find_final_start(evaluation) if self._plan.config.tune else 0
+        if final_start:
+            common_metrics[TUNING_ROUNDS] = final_start
+        has_auc = (self._with_auc or self._has_rare_classes) and final_start is not None
         for index, (node, metrics) in enumerate(zip(evaluation.nodes, evaluation.numbers, strict=True)):
             if (rank := node.view.rank) not in self._plan.byzantine:
                 self._rows[rank][round] = {**metrics, **common_metrics, "bytes": node.bytes_sent(round)}
+                if has_auc and (auc := measure_auc(self._plan, node, states[index])) is not None:
+                    self._rows[rank][round][AUC] = auc
                 self._newest_states[rank] = states, index
                 if self._objective:
                     self._pending_models[round][rank] = np.array(states[index].x, float)
@@ -203,7 +238,7 @@ class CourseLog(Observer):
             {name: np.array([row.get(name) for row in rows.values()], float) for name in rows[max(rows)]}
             for rows in self._rows.values()
         ]
-        course = Course(_average_ranks(tables), topology=dict(config.topology))
+        course = Course(_average_ranks(tables), topology=dict(config.topology), has_rare_classes=self._has_rare_classes)
         if self._disagreement and course.curves:
             course.curves["disagreement"] = [
                 self._disagreement.average(round or 0) for round in course.curves["rounds"]
@@ -219,6 +254,36 @@ class CourseLog(Observer):
             course, self.models, config.algorithm["name"], config.task or {}, plan.pool.classes, feature_names
         )
         return course
+
+
+def _find_final_start(evaluation: Evaluation) -> int | None:
+    """Return the round in which the final run of ``--tune`` began, or None if some rank is still in its trials."""
+    starts = evaluation.map_nodes(
+        lambda node, state: node.algorithm.metrics(state.model, state.view).get(TUNING_ROUNDS, -1)
+    )
+    return int(max(starts)) if min(starts) >= 0 else None
+
+
+def watch_final_run(runner: Runner, logs: Sequence[Observer]) -> None:
+    """Give the ``logs`` further evaluations of the final run of ``--tune``, from its start.
+
+    The usual evaluations spread over all trials, which leaves only a few of them to the final run.
+    """
+    config = runner.plan.config
+    backend = weakref.proxy(runner.backend)
+    interval = config.planning.trial_rounds and max(1, config.planning.trial_rounds // FINAL_EVALUATIONS)
+    start = None
+
+    def watch(states: Sequence[NodeState]) -> None:
+        nonlocal start
+        evaluation = Evaluation(backend.nodes, states)
+        start = _find_final_start(evaluation) if start is None else start
+        if start is not None and (evaluation.round == start or is_record_due(evaluation.round - start, interval, 0)):
+            for log in logs:
+                log.on_evaluation(evaluation)
+
+    if config.tune and not config.curve_rows:  # Evaluations that need samples are too costly to add.
+        backend.watch = watch
 
 
 class MessageLog(TrustLog):

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms.wrappers.tuned import TUNING_ROUNDS
 from dmtl.core.arrays import Vec, group_by
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import import_optional_module
@@ -39,7 +40,7 @@ from dmtl.results.report.lettering import escape_label
 from dmtl.results.report.trust_map import FEW_RANKS, TRUST_LABEL, draw_trust, make_trust_colour_map
 from dmtl.results.scores.caveats import SAMPLED_ROWS, describe_samples
 from dmtl.results.scores.formatting import shorten_name
-from dmtl.results.scores.metric import METRIC_SYNONYMS, METRICS, choose_default_metric
+from dmtl.results.scores.metric import AUC, METRIC_SYNONYMS, METRICS, choose_default_metric
 from dmtl.results.scores.reader import RankRun, Run
 from dmtl.results.storage.folder import to_json_value
 from dmtl.study._figures import has_common_unit
@@ -165,6 +166,7 @@ def _get_course(source: Source, kind: str, metric: str, x_quantity: str) -> Cour
     """Return the course of a run. Raise ConfigError if it lacks the numbers that the figure shows."""
     course = source.get_course("" if kind in _LEARNED_PLOTS else metric or "loss")
     if kind not in _LEARNED_PLOTS:
+        course = course.select_final_run()
         names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
         if source.losses and any(course.curves.get("bytes", ())) and "disagreement" not in course.curves:
             names.append("disagreement")  # Repeating the run gives it.
@@ -189,7 +191,10 @@ def _draw_convergence(
     panels = [*dict.fromkeys(panel for panel, _ in courses)]
     labels = [*dict.fromkeys(line for _, line in courses)]
     runs = {panel: [course.curves for key in courses if key[0] == panel for course in courses[key]] for panel in panels}
-    metrics = {panel: metric or _choose_metric(runs[panel]) for panel in panels}
+    metrics = {
+        panel: metric or _choose_metric([course for key in courses if key[0] == panel for course in courses[key]])
+        for panel in panels
+    }
     varied_settings = _find_varied_settings([sources[key][0].settings for key in courses])
     has_shared_scale = metric == "gap" or (
         len({*metrics.values()}) == 1 and has_common_unit(metrics[panels[0]], varied_settings)
@@ -234,7 +239,7 @@ def _draw_convergence(
         panel_metric = metrics[panel]
         if panel_metric == "gap":
             axes.set_yscale("log")
-        elif panel_metric != "accuracy":
+        elif panel_metric not in ("accuracy", AUC):
             choose_scale(axes)
     has_clipped_curves = has_cut_starts = False
     limits = {axes: axes.get_ylim() for axes in grid}
@@ -243,8 +248,10 @@ def _draw_convergence(
             has_clipped_curves |= _clip_exploding_errors(
                 axes, [curves[panel_metric] for curves in (all_runs if has_shared_scale else runs[panel])]
             )
-        if panel_metric in (*METRICS, "accuracy") and axes.get_ylim() == limits[axes]:  # A shared axis is cut once.
-            has_cut_starts |= _spread_ends(axes, panel_metric == "accuracy")
+        if (
+            panel_metric in (*METRICS, "accuracy", AUC) and axes.get_ylim() == limits[axes]
+        ):  # A shared axis is cut once.
+            has_cut_starts |= _spread_ends(axes, panel_metric in ("accuracy", AUC))
         if panel_metric in RATES:
             limit_to_rates(axes)
         for line, points in points_by_panel[panel].items():
@@ -261,6 +268,8 @@ def _draw_convergence(
     notes = _describe_curves(records, x_quantity) + ["Errors that explode leave the axes."] * has_clipped_curves
     if has_cut_starts:
         notes.append("The axis leaves out the start of the curves, so that their ends can be told apart.")
+    if any(source.course and TUNING_ROUNDS in source.course.curves for key in courses for source in sources[key]):
+        notes.append("Tuned methods are shown in their final run, without the trials.")
     if x_quantity == "seconds":
         notes.append("Seconds are wall time with the evaluations; a simulation computes all ranks in one process.")
     if is_sampled:
@@ -271,9 +280,12 @@ def _draw_convergence(
     return figure, records, notes
 
 
-def _choose_metric(runs: Sequence[Mapping[str, Any]]) -> str:
-    """Return the first test metric that all runs have, or else the training loss."""
-    return choose_default_metric(set(runs[0]).intersection(*runs)) or "loss"
+def _choose_metric(courses: Sequence[Course]) -> str:
+    """Return the AUC if classes are rare, or the first test metric that all runs have, or else the training loss."""
+    names = set.intersection(*(set(course.curves) for course in courses))
+    if AUC in names and all(course.has_rare_classes for course in courses):
+        return AUC
+    return choose_default_metric(names) or "loss"
 
 
 def _find_varied_settings(runs: Sequence[Mapping[str, Any]]) -> set[str]:

@@ -31,6 +31,7 @@ from dmtl.inputs.places import guard_imports
 from dmtl.inputs.text import join_first_items
 from dmtl.planner.plan import plan_for_runner
 from dmtl.results.scores.hindsight import refuse_code
+from dmtl.results.scores.metric import AUC
 from dmtl.results.scores.reader import Run
 from dmtl.results.verdict.metrics import measure_late_loss_change
 from dmtl.runtime.runner import Runner
@@ -46,6 +47,7 @@ from dmtl.study._plots.course import (
     RedrawnCourse,
     load_course,
     read_course,
+    watch_final_run,
 )
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective
 from dmtl.study._results import Grid, Result
@@ -101,8 +103,8 @@ class Source:
     def get_course(self, metric: str = "") -> Course:
         """Return the course. The run is repeated if it has none, or if the ``metric`` is missing and can be recomputed.
 
-        The gap, the objective and the disagreement can be recomputed, and the new course is stored in the run's study
-        if possible. Raises ConfigError, with a clause that gives the reason, if the course cannot be obtained.
+        The gap, the objective, the disagreement and the AUC can be recomputed, and the new course is stored in the
+        run's study if possible. Raises ConfigError, with a clause that gives the reason, if there is no course.
         """
         curves = self.course.curves if self.course else {}
         if not self.losses and metric not in curves:
@@ -111,7 +113,9 @@ class Source:
             rounds = [*curves["rounds"], (curves["rounds"][-1] or 0) + 1]
             return Course({name: [*values, None] for name, values in curves.items()} | {"rounds": rounds})
         is_certified = metric == "gap" and np.isfinite(np.array(curves.get("bound", ()), float)).any()
-        is_missing = metric in ("gap", "objective", "disagreement") and metric not in curves and not is_certified
+        has_classes = "test_error" in curves
+        can_recompute = metric in ("gap", "objective", "disagreement") or (metric == AUC and has_classes)
+        is_missing = can_recompute and metric not in curves and not is_certified
         if self.course is None or is_missing:
             if not self.settings:
                 raise ConfigError("its folder lacks its settings")
@@ -141,9 +145,10 @@ class Source:
         timing = {} if config.asynchronous else {"transport": "simulated", "on_failure": "abort"}
         plan = plan_for_runner(parse_config({**settings, **WITHOUT_FILES, **timing}))
         objective = Objective(plan) if is_objective_needed else None
-        log = CourseLog(plan, objective)
+        log = CourseLog(plan, objective, metric == AUC)
         disagreement = DisagreementLog(plan)
         runner = Runner(plan, observers=[log, disagreement], progress=False)
+        watch_final_run(runner, [log, disagreement])
         runner.run(judge=False)
         models = [model for _, model in sorted(log.models.items())]
         losses = [runner.nodes[rank].task.loss(model) for rank, model in sorted(log.models.items())]
