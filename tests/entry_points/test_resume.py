@@ -194,7 +194,7 @@ def test_ranks_without_the_common_round_are_named(killed):
     assert "all 20 rounds are done; rank 1 died" in done.stderr
     for path in unpacked(killed).glob("rank-0003*.npz"):  # unlike rank 1 it is honest
         path.unlink()
-    done = dmtl("run", "--resume", "killed")
+    done = dmtl("run", "--resume", "killed", "--force")
     assert (done.code, "rank 3 ended on the way without a model" in done.stderr) == (5, True), done.stderr
 
 
