@@ -34,6 +34,8 @@ class ALIE(Rushing):
     z: float | None = None
     """z_max, in standard deviations; left out: the paper's formula"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         if self.z is not None and not abs(self.z) < np.inf:
             raise ConfigError(f"'alie' has z={self.z}. z is a finite number; leave it out to compute it.")

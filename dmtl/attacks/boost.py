@@ -27,6 +27,8 @@ class Boost(Rushing):
     scale: float | None = None
     """c, factor on the difference from the mean; left out: (h + b) / b"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         if self.scale is not None:
             check_finite("boost", "scale", self.scale, "the factor on the difference from the mean")

@@ -29,6 +29,8 @@ class Constant(Attack):
     spread: float = 0.0
     """upper end of v, at least 0; 0: all coordinates are equal"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_finite("constant", "value", self.value, "the value of every coordinate")
         check_non_negative("constant", "spread", self.spread, "the largest random addition")

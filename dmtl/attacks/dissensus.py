@@ -29,6 +29,8 @@ class Dissensus(Omniscient):
     eps: float = 1.5
     """strength against the honest pull"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("dissensus", "eps", self.eps, "a factor")
 

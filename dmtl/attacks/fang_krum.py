@@ -41,6 +41,8 @@ class FangKrum(Rushing):
     b: int | None = None
     """copies of the message among Krum's vectors; left out: the colluders in the attacker's neighbourhood"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         if self.b is not None and self.b < 1:
             raise ConfigError(

@@ -34,6 +34,8 @@ class FangTrim(Rushing):
     factor: float = 2.0
     """largest multiple of the extreme value, at least 1"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         if not 1 <= self.factor < np.inf:
             raise ConfigError(f"'fang-trim' has factor={self.factor}. factor is finite and at least 1.")

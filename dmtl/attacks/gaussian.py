@@ -32,6 +32,8 @@ class Gaussian(Attack):
     around: Centre = "zero"
     """centre c of the noise: 'zero', the 'own' honest message, or the 'mean' of the honest neighbours'"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("gaussian", "sigma", self.sigma, "a standard deviation")
         check_choice("gaussian", "around", self.around, get_args(Centre))

@@ -36,6 +36,8 @@ class Hidden(Rushing):
     coordinate: int | None = None
     """l, from 0, modulo the number of coordinates; left out: drawn at random"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("hidden", "margin", self.margin, "a share of the largest honest distance")
         if self.coordinate is not None and self.coordinate < 0:

@@ -30,12 +30,14 @@ class IPM(Rushing):
     eps: float = 0.1
     """factor on the honest mean"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("ipm", "eps", self.eps, "a factor")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         is_honest = mark_honest_sources(inbox, view)
-        mean = summarise_honest(_average_received, np.zeros(outbox.shape[1:]), inbox, is_honest)
+        mean = summarise_honest(_average_received, np.broadcast_to(0.0, outbox.shape[1:]), inbox, is_honest)
         return np.where(is_honest.any(), -self.eps * mean, outbox).astype(outbox.dtype), ()
 
 

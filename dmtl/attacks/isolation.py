@@ -28,6 +28,8 @@ class Isolation(Omniscient):
     Transactions on Signal Processing 71, 2023.
     """
 
+    runs_on_device = True
+
     def informed(self, known: Knowledge) -> Attack:
         return WeightedDifferences(partial(_compute_coefficients, known.topology.mixing, known.byzantine))
 

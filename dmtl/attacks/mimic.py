@@ -46,6 +46,8 @@ class Mimic(Rushing):
     warmup: int = 10
     """rounds after which j* stays; used with pick=variance only"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_choice("mimic", "pick", self.pick, get_args(Pick))
         check_at_least("mimic", "warmup", self.warmup, 1, "a number of rounds")

@@ -35,6 +35,8 @@ class MinMax(Rushing):
     direction: Direction = "std"
     """u: against the standard deviations ('std'), the mean ('mean') or its signs ('sign')"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_choice("min-max", "direction", self.direction, get_args(Direction))
 
@@ -65,6 +67,8 @@ class MinSum(Rushing):
 
     direction: Direction = "std"
     """u: against the standard deviations ('std'), the mean ('mean') or its signs ('sign')"""
+
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_choice("min-sum", "direction", self.direction, get_args(Direction))

@@ -20,6 +20,7 @@ class NaN(Attack):
     """
 
     _falsifies_first_model = False
+    runs_on_device = True
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         return np.full_like(outbox, np.nan), ()

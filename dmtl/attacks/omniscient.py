@@ -67,6 +67,10 @@ class Informed(Rushing):
     known: Knowledge
 
     knowledge: ClassVar[str] = "omniscient"
+    runs_on_device: ClassVar[bool] = True
+
+    def _list_parts(self) -> tuple[Any, ...]:
+        return (self.attack,)
 
     def init(self, task: Task, view: View) -> Any:
         return self.attack.prepare(view, self.known)

@@ -24,6 +24,8 @@ class Shrink(Attack):
     scale: float = 0.1
     """c, the largest factor"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("shrink", "scale", self.scale, "a factor")
 

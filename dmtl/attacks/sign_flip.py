@@ -29,6 +29,8 @@ class SignFlip(Attack):
     of: Of = "own"
     """which message: its 'own', or the 'mean' of the honest neighbours'"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("sign-flip", "scale", self.scale, "a factor")
         check_choice("sign-flip", "of", self.of, get_args(Of))

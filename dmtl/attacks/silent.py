@@ -21,6 +21,7 @@ class Silent(Attack):
     """
 
     _falsifies_first_model = False
+    runs_on_device = True
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         return np.full_like(outbox, make_silence_marker(outbox.dtype)), ()

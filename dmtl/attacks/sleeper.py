@@ -39,6 +39,7 @@ class Sleeper(Wrapping):
     """honest rounds between two attack intervals"""
 
     example = MappingProxyType({"t0": 0})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         for key in ("t0", "on", "off"):

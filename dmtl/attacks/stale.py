@@ -34,6 +34,7 @@ class Stale(Attack):
 
     _falsifies_first_model = False
     example = MappingProxyType({"s": 1})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_at_least("stale", "s", self.s, 1, "a number of rounds")

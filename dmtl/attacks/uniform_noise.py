@@ -27,6 +27,8 @@ class UniformNoise(Attack):
     high: float = 0.0
     """largest value"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         if not 0 <= self.high - self.low < np.inf:
             raise ConfigError(

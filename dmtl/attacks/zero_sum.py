@@ -24,6 +24,8 @@ class ZeroSum(Rushing):
     attacks", IEEE Transactions on Signal Processing 68, 2020, where gradients cancel.
     """
 
+    runs_on_device = True
+
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, messages = outbox.copy(), copy_honest_messages(inbox, view)
         if len(messages):

@@ -288,7 +288,10 @@ class DeferredInbox(Inbox):
     def load(self) -> Inbox:
         """Return an ordinary inbox with the same messages."""
         if (block := self._get_block()) is None:
-            block = lend_array(self._assemble())
+            block = self._assemble()
+            if isinstance(block, OnDevice):
+                return make_inbox(block, self.age)
+            block = lend_array(block)
             self._get_block = ref(block)
         return make_inbox(block, self.age)
 
@@ -313,7 +316,7 @@ class DeferredInbox(Inbox):
 
 def load_inbox(inbox: Inbox) -> Inbox:
     """Return an inbox with arrays, for a caller that reads them more than once."""
-    return inbox.load() if type(inbox) is DeferredInbox else inbox
+    return inbox.load() if isinstance(inbox, DeferredInbox) else inbox
 
 
 def make_first_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:

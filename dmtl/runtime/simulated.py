@@ -10,7 +10,7 @@ If some ranks are in other processes, a ``Border`` carries the messages between 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from math import prod
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -19,6 +19,8 @@ import numpy as np
 from dmtl.core._batched.ragged import Layout
 from dmtl.core._batched.values import from_batch
 from dmtl.core.arrays import group_by
+from dmtl.core.device.lockstep import Lockstep
+from dmtl.core.device.node import DeviceNode
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.loop import Stop, is_record_due
 from dmtl.core.mailbox import MIN_DEFERRED_BYTES, find_silent, make_inbox
@@ -198,7 +200,8 @@ class LocalRound:
         self.nodes = nodes
         self._border = border
         self._rushing = border.rushing if border else frozenset(rank for rank, node in nodes.items() if node.rushing)
-        batches = form_batches(nodes.values())
+        self._lockstep = Lockstep() if _find_device(nodes) else None
+        batches = [] if self._lockstep else form_batches(nodes.values())
         self._boards = _make_boards(nodes, border.incoming if border else (), bool(batches))
         for rank in self._rushing & nodes.keys():
             board = self._boards[nodes[rank].message_format]
@@ -242,12 +245,23 @@ class LocalRound:
         """Receive the messages of the ``round`` that has begun, and return the states after it."""
         self._deliver_messages(to_rushing=False)
         try:
-            new_states = [port.step(state) for port, state in zip(self._ports, states_after_send, strict=True)]
+            new_states = self._step_ports(states_after_send)
         except DivergedError:
             if self.batches:
                 self._raise_first_divergence(states_after_send)
             raise
         return self._join_states(new_states, round + 1)
+
+    def _step_ports(self, states: list[Any]) -> list[Any]:
+        """Return the state of each port after its step. On a device the nodes step in lockstep."""
+        pairs = zip(self._ports, states, strict=True)
+        if not self._lockstep:
+            return [port.step(state) for port, state in pairs]
+        step_bytes = max(
+            (1 + len(node.view.sources)) * node.message_bytes + node.task.dim * node.dtype.itemsize
+            for node in self.nodes.values()
+        )
+        return self._lockstep.run([partial(port.step, state) for port, state in pairs], step_bytes)
 
     def _divide_by_degree(self) -> None:
         """Split each batch whose method needs equal numbers of neighbours into batches of one degree."""
@@ -312,6 +326,11 @@ class LocalRound:
             node.step(state, inboxes[rank])
 
 
+def _find_device(nodes: Mapping[int, Node]) -> str:
+    """Return the device on which the nodes keep their models, or an empty string for the host."""
+    return next((node.device for node in nodes.values() if isinstance(node, DeviceNode)), "")
+
+
 def _make_boards(nodes: Mapping[int, Node], incoming_links: Sequence[Link], has_batches: bool) -> dict[Any, Any]:
     """Return a board for each message format. Raises ConfigError if ranks that exchange messages differ in format."""
     nodes_by_format = group_by(nodes.values(), lambda node: node.message_format)
@@ -323,6 +342,13 @@ def _make_boards(nodes: Mapping[int, Node], incoming_links: Sequence[Link], has_
                     f"{target} expects {nodes[target].message_shape} in {nodes[target].dtype}. Give both the same "
                     f"features and precision."
                 )
+    if (device := _find_device(nodes)) and all(node.message_bytes for node in nodes.values()):
+        from dmtl.runtime.device_board import DeviceBoard  # Other runs need not load it.
+
+        return {
+            message_format: DeviceBoard(members, incoming_links, device)
+            for message_format, members in nodes_by_format.items()
+        }
     inbox_sizes = ((1 + len(node.view.sources)) * node.message_bytes for node in nodes.values())
     if not has_batches and len(nodes_by_format) == 1 and max(inbox_sizes) > MIN_DEFERRED_BYTES:
         from dmtl.runtime._shared_board import SharedBoard  # Other runs need not load it.

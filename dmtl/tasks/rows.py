@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import math
 from abc import abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
-from hashlib import sha1
 from typing import Any, NamedTuple, Self, cast
 
 import numpy as np
@@ -22,6 +21,8 @@ from numpy.typing import NDArray
 from dmtl.core._batched.values import Batched, BatchError, number
 from dmtl.core._component import default
 from dmtl.core.checks import check_non_negative
+from dmtl.core.device.array import get_version
+from dmtl.core.device.transfers import upload
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.task._extensions import Classifier
@@ -77,6 +78,8 @@ class WeightedPart(NamedTuple):
 
 def select_rows(part: Part, rows: Any) -> Part:
     """Return the ``rows`` of a part, given as indices, a mask or a slice, with their weights and offsets."""
+    if getattr(part.y, "is_cuda", False) and type(rows) is np.ndarray:  # PyTorch's own copy would wait for the GPU.
+        rows = upload(np.flatnonzero(rows) if rows.dtype == np.bool_ else rows, part.y.device)
     return type(part)._make(None if column is None else column[rows] for column in part)
 
 
@@ -332,7 +335,7 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
         is_test = part is self.parts.test
         if not (is_test or part is self.parts.train) or len(part.y) < _MIN_KEPT_ROWS:
             return forward()
-        key = is_test, version, sha1(np.ascontiguousarray(w).data, usedforsecurity=False).digest()
+        key = is_test, version, get_version(w)
         outputs = self._kept_outputs.pop(key) if key in self._kept_outputs else forward()
         if math.prod(outputs.shape) <= _MAX_KEPT_NUMBERS:
             self._kept_outputs[key] = outputs
@@ -380,6 +383,10 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
 
     def _add_trigger_metric(self, value: float) -> Self:
         return replace(self, _trigger=value)
+
+    def _predict_each(self, part: Part, models: Iterable[Vec]) -> Sequence[Mat]:
+        """Return the predictions of several models for some rows."""
+        return [self._predict(part, model) for model in models]
 
     def _sample_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on a few training rows, which are always the same."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Literal
@@ -11,14 +11,17 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from dmtl.core.checks import check_at_least
+from dmtl.core.device.array import OnDevice, get_version
+from dmtl.core.device.transfers import download
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.inputs.places import load_object
 from dmtl.tasks._classes import check_labels
-from dmtl.tasks._torch_model import Criterion, TorchModel, import_torch, make_criterion, set_threads
+from dmtl.tasks._torch_model import Criterion, TorchModel, import_torch, make_criterion, read_number, set_threads
 from dmtl.tasks.gpus import choose_device
+from dmtl.tasks.joint_gradients import GradientRequest, compute_gradient
 from dmtl.tasks.rows import (
     NetworkTask,
     Part,
@@ -53,8 +56,8 @@ class Torch(RidgeSettings, Rescalable):
     Dropout is active in gradients on mini-batches, with the round's random stream; without ``batch`` and for all
     metrics modules are in evaluation mode. BatchNorm takes mean and variance of the batch in gradients, and else of the
     rank's own training rows at the present parameters; messages do not contain them. Other running statistics are
-    refused. Several ranks of a machine take its GPUs in turn. The rows stay on the device; for each gradient the vector
-    is copied there and its gradient back.
+    refused. Several ranks of a machine take its GPUs in turn. The rows stay on the device, and so do the models if
+    the method, the screen and the attack allow it.
 
     The loss is not convex: there is no smoothness, and the method needs a step size. Metrics: error and loss, or for
     numbers rmse and r2, and loss where it is the user's own.
@@ -123,7 +126,9 @@ class TorchTask(NetworkTask):
     criterion: Criterion
     classes: int
     _last_loss: list[Any] = field(default_factory=list, init=False, repr=False)
-    """A cache of the rows, the parameters and the result of the last call of ``_compute_mean_loss``."""
+    """A cache of the rows, the version of the parameters and the result of the last call of ``_compute_mean_loss``."""
+
+    runs_on_device = True
 
     @property
     def dim(self) -> int:
@@ -207,7 +212,12 @@ class TorchTask(NetworkTask):
     ) -> Vec:
         """Return the gradient (d,), with each row's term times its ``weights`` (m,). ``rng`` enables dropout."""
         seed = None if rng is None else _draw_seed(rng)
-        return self.network.gradient(self.criterion, w, *part, self.settings.l2, weights, seed)
+        arguments = self.criterion, w, part.x, part.y, self.settings.l2, weights, seed
+        if not isinstance(w, OnDevice):
+            return self.network.gradient(*arguments)
+        kind = self.settings, self.classes, self.dim
+        gradient: Vec = compute_gradient(GradientRequest(self.network, *arguments), kind)
+        return gradient
 
     def _compute_outputs(self, part: Part, w: Vec) -> Any:
         """Return the module's outputs for some rows, as a copy that the user's loss may modify."""
@@ -215,28 +225,33 @@ class TorchTask(NetworkTask):
         return self._score_once(part, w, lambda: network.compute_outputs(w, part.x), network.statistics_version).clone()
 
     def _apply_criterion(self, outputs: Mat, part: Part) -> float:
-        return float(self.criterion.mean(outputs, part.y))
+        return read_number(self.criterion.mean(outputs, part.y))
 
     def _compute_mean_loss(self, part: Part, w: Vec) -> float:
         # An evaluation asks for the training loss twice: by itself, and among the metrics.
         cache = self._last_loss
-        if not (cache and cache[0] is part and np.array_equal(cache[1], w)):
-            cache[:] = part, np.array(w), self._apply_criterion(self.network.compute_outputs(w, part.x), part)
+        version = get_version(w)
+        if not (cache and cache[0] is part and cache[1] == version):
+            cache[:] = part, version, self._apply_criterion(self.network.compute_outputs(w, part.x), part)
         return float(cache[2])
 
     def _compute_row_losses(self, part: Part, w: Vec) -> Vec:
         if not len(part.y):
             return np.zeros(0)
-        losses: Vec = self.criterion.rows(self._compute_outputs(part, w), part.y).cpu().numpy()
+        losses: Vec = download(self.criterion.rows(self._compute_outputs(part, w), part.y))
         return losses
 
     def _predicts_targets(self) -> bool:
         return self.criterion.name == ("cross-entropy" if self.classes else "mse")
 
     def _predict(self, part: Part, w: Vec) -> Mat:
-        outputs = self._compute_outputs(part, w)
-        predictions: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()
-        return predictions
+        return self._predict_each(part, [w])[0]
+
+    def _predict_each(self, part: Part, models: Iterable[Vec]) -> Sequence[Mat]:
+        outputs = [self._compute_outputs(part, model) for model in models]
+        return list(
+            download(import_torch().stack([scores.softmax(1) if self.classes else scores for scores in outputs]))
+        )
 
     def _compute_metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return self._evaluate_outputs(part, self._compute_outputs(part, w))

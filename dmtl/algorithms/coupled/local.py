@@ -78,6 +78,7 @@ class Local(Algorithm[State | AdamState]):
 
     needs: ClassVar[Needs] = Needs.UNSCREENED
     _sharing: ClassVar[Sharing] = Sharing.NOTHING
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local' step_size")

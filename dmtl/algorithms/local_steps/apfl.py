@@ -67,6 +67,7 @@ class APFL(AdaptThenCombine[State]):
     """L; default: the largest Lipschitz constant of all ranks, on which they agree before the first step"""
 
     common_step: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'apfl' step_size")

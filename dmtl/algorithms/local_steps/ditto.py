@@ -62,6 +62,7 @@ class Ditto(AdaptThenCombine[State], Estimated):
 
     common_step: ClassVar[bool] = True
     _preferred_screen: ClassVar[str] = "trimmed-mean"
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'ditto' step_size")

@@ -60,6 +60,7 @@ class DPFL(Algorithm[State]):
 
     holds_out: ClassVar[bool] = True
     restless: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'dpfl' step_size")

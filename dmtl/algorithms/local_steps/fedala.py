@@ -66,6 +66,7 @@ class FedALA(Algorithm[State]):
     """mu by rounds; default: 1 / L_k, L_k the Lipschitz constant of the task's gradient"""
 
     _preferred_screen: ClassVar[str] = "trimmed-mean"
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fedala' step_size")

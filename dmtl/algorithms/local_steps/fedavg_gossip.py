@@ -66,6 +66,7 @@ class FedAvgGossip(AdaptThenCombine[State]):
 
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fedavg-gossip' step_size")

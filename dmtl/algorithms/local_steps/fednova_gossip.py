@@ -86,6 +86,7 @@ class FedNovaGossip(InnerOuter):
     """the limit of t, or 0 for none; default: with a screen the largest tau_k, which no honest average exceeds"""
 
     common_step: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fednova-gossip' step_size")

@@ -46,6 +46,7 @@ class FedProxGossip(AdaptThenCombine[State]):
 
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fedprox-gossip' step_size")

@@ -271,6 +271,7 @@ class LocalGossip(InnerOuter):
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
     steps_anywhere: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local-gossip' step_size")

@@ -76,6 +76,7 @@ class LocalTracking(InnerOuter):
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.DOUBLY_STOCHASTIC
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local-tracking' step_size")

@@ -57,6 +57,8 @@ class PFedMe(Algorithm[State], Estimated):
     step_size: Schedule | None = None
     """inner step by rounds; default: 1 / (L + strength), L the Lipschitz constant of the task's gradient"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'pfedme' step_size")
         check_schedule(self.share, "'pfedme' share")

@@ -62,6 +62,7 @@ class ScaffoldGossip(InnerOuter):
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
     _amplifies: ClassVar[bool] = True
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'scaffold-gossip' step_size")

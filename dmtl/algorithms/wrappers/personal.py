@@ -10,6 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._inference import Inference
+from dmtl.core.device.array import make_empty, stack_rows
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.task import Halving, Layer
@@ -33,7 +34,7 @@ class Cut(NamedTuple):
 
     def assemble_model(self, shared: Vec, private: Vec) -> Vec:
         """Return the full model (d,) that consists of the ``shared`` and the ``private`` parameters."""
-        w = np.empty(self.dim, shared.dtype)
+        w = make_empty(self.dim, shared)
         for part, spans in ((shared, self.shared), (private, self.private)):
             offset = 0
             for span in spans:
@@ -130,7 +131,7 @@ class Shared(Halving):
 
     def _assemble_models(self, models: Mat) -> Mat:
         """Return the full models (m, d) that combine the shared parts ``models`` (m, q) with the private part."""
-        return np.array([self.cut.assemble_model(row, self.private) for row in models]).reshape(
+        return stack_rows([self.cut.assemble_model(row, self.private) for row in models]).reshape(
             len(models), self.cut.dim
         )
 
@@ -170,6 +171,8 @@ class Personal(Wrapped[State]):
     inner: Algorithm[Any]
     private: tuple[str, ...]
     """The names of the private layers."""
+
+    runs_on_device = True
 
     def _unwrap(self) -> Method:
         return self.inner._unwrap()

@@ -37,8 +37,10 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core._inference import Caution, Inference
+from dmtl.core.device.array import to_host
+from dmtl.core.device.node import download_inbox
 from dmtl.core.errors import DmtlError
-from dmtl.core.mailbox import make_inbox, make_silence_marker
+from dmtl.core.mailbox import load_inbox, make_inbox, make_silence_marker
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
@@ -146,6 +148,7 @@ class Regrouped(Wrapped[Any]):
         if not isinstance(state, State):
             return self.inner.send(state, view)
         _refuse_batch(view)
+        state = to_host(state)
         if state.running is None:
             return tuple(state.census.encode_message(self.shape, state.x.dtype))
         node, neighbour_indices, attempt_view = self._resolve_attempt(state.running, view)
@@ -176,9 +179,11 @@ class Regrouped(Wrapped[Any]):
         if self.done(state):
             return state
         has_arrived = inbox.age >= 0
-        is_census, census_reports = decode_reports(inbox, view.round, int(self.network.start[-1]))
+        host_inbox = load_inbox(download_inbox(inbox))  # A census, and the attempts after it, run on the host.
+        is_census, census_reports = decode_reports(host_inbox, view.round, int(self.network.start[-1]))
         if is_first_attempt and has_arrived.all() and not is_census.any():
             return self.inner.step(state, inbox, mix, task, view)
+        state = to_host(state)
         if is_first_attempt:
             state = start_census(state, view)._replace(census=Census.begin(-1, -1))
         census = state.census.mark_as_sent(compute_link_capacity(self.shape, state.x.dtype))
@@ -194,7 +199,7 @@ class Regrouped(Wrapped[Any]):
                 change_round, view.round, self.network.start[view.rank] + np.flatnonzero(~has_arrived)
             )
         elif state.running:
-            return self._step_attempt(state, state.running, inbox, view)
+            return self._step_attempt(state, state.running, host_inbox, view)
         return self._begin_attempt(
             State(state.x, census.merge_reports(census_reports), has_arrived, state.kept or state.running), view
         )

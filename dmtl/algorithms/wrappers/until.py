@@ -165,6 +165,8 @@ class Until(Wrapped[State]):
     info: GraphInfo | None = field(default=None, repr=False)
     """The graph, if oscillating models count as settled. Its exact average is only worked out when it is needed."""
 
+    runs_on_device = True
+
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method; raise ConfigError for a metric that the task does not have."""
         return self.wrap_state(self.inner.init(x0, task, view), task, view)

@@ -97,6 +97,9 @@ class Wrapped(Algorithm[O]):
         """Whether the wrapped method's messages hold models, other vectors, or both."""
         return self.inner._payload
 
+    def _list_parts(self) -> tuple[Any, ...]:
+        return (self.inner,)
+
     def exposure(self) -> str:
         """Describe the harm that a Byzantine rank can do to the wrapped method."""
         return self.inner.exposure()

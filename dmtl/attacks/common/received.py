@@ -130,6 +130,7 @@ class WeightedDifferences(Rushing):
     coefficients: Coefficients
 
     knowledge: ClassVar[str] = "omniscient"
+    runs_on_device: ClassVar[bool] = True
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, messages, ranks = outbox.copy(), copy_honest_messages(inbox, view), list_honest_senders(inbox, view)

@@ -29,6 +29,9 @@ class Wrapping(Attack):
     def _falsifies_first_model(self) -> bool:
         return self.inner._falsifies_first_model
 
+    def _list_parts(self) -> tuple[Any, ...]:
+        return (self.inner,)
+
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
         inner = self.inner.against(method, state)
         return self if inner is self.inner else replace(cast(Any, self), inner=inner)

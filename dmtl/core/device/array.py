@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
+from hashlib import sha1
 from math import prod
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
@@ -81,6 +82,10 @@ def _get_operand_type(operand: Any) -> Any:
     return operand.dtype if hasattr(operand, "dtype") else np.asarray(operand).dtype
 
 
+class _Transpose(NamedTuple):
+    rows: OnDevice
+
+
 class OnDevice(NDArrayOperatorsMixin):
     """A ``tensor`` whose last axis is long, with those members of a numpy array that components use."""
 
@@ -96,6 +101,11 @@ class OnDevice(NDArrayOperatorsMixin):
     size = property(lambda self: prod(self.shape))
     itemsize = property(lambda self: self.dtype.itemsize)
     nbytes = property(lambda self: self.size * self.itemsize)
+
+    @property
+    def T(self) -> _Transpose:
+        """The transpose of a matrix, which can only be the right factor of a product."""
+        return _Transpose(self)
 
     def __len__(self) -> int:
         return self.shape[0]
@@ -230,12 +240,17 @@ class OnDevice(NDArrayOperatorsMixin):
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *operands: Any, **options: Any) -> Any:
         (out,) = options.get("out", (None,))
+        if method == "__call__" and options.keys() == {"out", "where"} and type(out) is OnDevice:
+            out[...] = np.where(options["where"], ufunc(*operands), out)
+            return out
         is_plain_call = method == "__call__" and options.keys() <= {"out"}
         if is_plain_call and ufunc in UFUNC_NAMES and (out is None or type(out) is OnDevice):
             return self._call_elementwise(ufunc, operands, out)
+        if is_plain_call and ufunc is np.matmul and type(operands[1]) is _Transpose:
+            left, right = _place_all(self, (operands[0], operands[1].rows))
+            return download(_multiply(left, right.T))
         if is_plain_call and ufunc in (np.matmul, np.vecdot) and out is None:
-            dtype = np.result_type(*[operand.dtype for operand in operands])
-            left, right = (self.place(operand, dtype) for operand in operands)
+            left, right = _place_all(self, operands)
             if ufunc is np.vecdot:
                 return download(_multiply_rowwise(left, right))
             return _wrap(_multiply(left, right), type(operands[1]) is OnDevice and right.ndim > 1)
@@ -325,8 +340,17 @@ def _where(self: OnDevice, condition: Any, first: Any, second: Any) -> OnDevice:
     return OnDevice(torch.where(self.place(condition, np.bool_), *choices))
 
 
-def _compute_norm(self: OnDevice, array: OnDevice, axis: int | None = None) -> Any:
-    return np.sqrt(np.vecdot(array.ravel(), array.ravel()) if axis is None else (array * array).sum(axis))
+def _compute_norm(self: OnDevice, array: Any, axis: int | None = None, keepdims: bool = False) -> Any:
+    if axis is None:
+        return np.sqrt(array.ravel() @ array.ravel())
+    norms = np.sqrt((array * array).sum(axis))
+    return np.expand_dims(norms, axis) if keepdims else norms
+
+
+def _contract_first_axis(self: OnDevice, factors: Any, array: OnDevice, axes: int) -> Any:
+    if (factors.ndim, axes) != (1, 1):
+        return _call_on_host(np.tensordot, (factors, array, axes), {})
+    return (factors @ array.reshape(len(array), prod(array.shape[1:]))).reshape(array.shape[1:])
 
 
 def _are_equal(self: OnDevice, first: Any, second: Any) -> bool:
@@ -341,6 +365,7 @@ _METHOD_NAMES: dict[Any, str] = {
     getattr(np, name): name for name in ("all", "any", "clip", "copy", "max", "mean", "min", "ravel", "std", "sum")
 }
 _TRANSLATIONS: dict[Any, Callable[..., Any]] = {
+    np.append: lambda self, vector, values: np.concatenate((vector, np.ravel(values))),
     np.argmax: lambda self, array: download(array.tensor.to(load_torch().float64).argmax()),
     np.array_equal: _are_equal,
     np.broadcast_to: lambda self, array, shape: OnDevice(array.tensor.expand(shape)),
@@ -352,9 +377,11 @@ _TRANSLATIONS: dict[Any, Callable[..., Any]] = {
     np.linalg.norm: _compute_norm,
     np.ndim: lambda self, array: array.ndim,
     np.ones_like: lambda self, array, dtype=None: _fill_like(self, array, 1, dtype),
+    np.pad: lambda self, vector, widths: OnDevice(load_torch().nn.functional.pad(vector.tensor, widths)),
     np.shape: lambda self, array: array.shape,
     np.sort: lambda self, array, axis: OnDevice(array.tensor.sort(dim=axis).values),
     np.stack: lambda self, parts, axis=0: OnDevice(load_torch().stack(_place_all(self, parts), axis)),
+    np.tensordot: _contract_first_axis,
     np.tile: lambda self, array, counts: OnDevice(array.tensor.tile(counts)),
     np.vstack: lambda self, parts: OnDevice(load_torch().vstack(_place_all(self, parts))),
     np.where: _where,
@@ -370,6 +397,26 @@ def make_empty(shape: int | tuple[int, ...], like: Any, dtype: DTypeLike | None 
     return np.empty(shape, dtype, like=like)
 
 
+def make_zeros(shape: int | tuple[int, ...], like: Any, dtype: DTypeLike | None = None) -> Any:
+    """Return long rows of zeros, where ``make_empty`` would."""
+    dtype = like.dtype if dtype is None else np.dtype(dtype)
+    if type(like) is OnDevice:
+        return OnDevice(like.tensor.new_zeros(shape, dtype=_to_torch_dtype(dtype)))
+    return np.zeros(shape, dtype, like=like)
+
+
+def get_version(vector: Any) -> object:
+    """Return a key for caches that differs for vectors with other numbers, without reading those on a device."""
+    if type(vector) is OnDevice:
+        return vector.get_version()
+    return sha1(np.ascontiguousarray(vector).data, usedforsecurity=False).digest()
+
+
+def stack_rows(vectors: Sequence[Any]) -> Any:
+    """Return ``np.array(vectors)``, on their device if they have one."""
+    return np.stack(vectors) if vectors and type(vectors[0]) is OnDevice else np.array(vectors)
+
+
 def _map_leaves(function: Callable[[Any], Any], value: Any) -> Any:
     if type(value) in (tuple, list):
         return type(value)([_map_leaves(function, part) for part in value])
@@ -380,7 +427,15 @@ def _map_leaves(function: Callable[[Any], Any], value: Any) -> Any:
 
 def to_host(state: Any) -> Any:
     """Return an array, or nested tuples and lists of arrays, with a numpy array for each ``OnDevice``."""
-    return _map_leaves(lambda leaf: download(leaf.tensor) if type(leaf) is OnDevice else leaf, state)
+
+    def move(leaf: Any) -> Any:
+        if type(leaf) is not OnDevice:
+            return leaf
+        if leaf.ndim > 1 and not leaf.tensor.stride(0):  # Most attacks send one message to all.
+            return np.broadcast_to(download(leaf.tensor[:1]), leaf.shape)
+        return download(leaf.tensor)
+
+    return _map_leaves(move, state)
 
 
 def to_device(state: Any, device: Any) -> Any:

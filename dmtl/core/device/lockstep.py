@@ -13,12 +13,18 @@ from collections.abc import Callable, Hashable, Sequence
 from contextvars import copy_context
 from enum import IntEnum
 from functools import partial
+from itertools import pairwise
 from queue import SimpleQueue
 from typing import Any, NamedTuple, TypeVar
 from weakref import finalize
 
 _T = TypeVar("_T")
 _current = threading.local()
+
+_COHORT_BYTES = 2**29
+"""The memory for the steps that run side by side. Larger steps keep a GPU busy by themselves."""
+_MAX_COHORT = 32
+"""The most steps that run side by side. cuBLAS reserves up to 32 MB for each thread."""
 
 
 class Stage(IntEnum):
@@ -115,8 +121,17 @@ class Lockstep:
         self._idle: SimpleQueue[None] = SimpleQueue()
         finalize(self, _close_workers, self._workers)
 
-    def run(self, steps: Sequence[Callable[[], _T]]) -> list[_T]:
-        """Return the results of the ``steps``, or raise the error of the first that fails."""
+    def run(self, steps: Sequence[Callable[[], _T]], step_bytes: int) -> list[_T]:
+        """Return the results of the ``steps``, or raise the error of the first that fails.
+
+        They run in nearly equal cohorts. ``step_bytes`` is the size of the arrays on which one step works.
+        """
+        capacity = min(max(_COHORT_BYTES // max(step_bytes, 1), 1), _MAX_COHORT)
+        count = -(-len(steps) // capacity)
+        ends = [index * len(steps) // max(count, 1) for index in range(count + 1)]
+        return [result for start, stop in pairwise(ends) for result in self._run_cohort(steps[start:stop])]
+
+    def _run_cohort(self, steps: Sequence[Callable[[], _T]]) -> list[_T]:
         if len(steps) < 2:
             return [step() for step in steps]
         while len(self._workers) < len(steps):

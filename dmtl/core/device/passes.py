@@ -34,6 +34,16 @@ def sum_squared_differences(rows: OnDevice, centre: Any, scale: float = 1.0) -> 
     return squares
 
 
+def measure_distances(pairs: Sequence[tuple[OnDevice, Any]]) -> NDArray[np.float64]:
+    """Return the distance between the vectors of each pair, with a single wait."""
+    torch = load_torch()
+    differences = (first.tensor - first.place(second) for first, second in pairs)
+    distances: NDArray[np.float64] = download(
+        torch.stack([torch.linalg.vector_norm(difference, dtype=torch.float64) for difference in differences])
+    )
+    return distances
+
+
 def multiply_differences(parts: Sequence[Any], centre: OnDevice, ends: Sequence[int] = ()) -> NDArray[np.float64]:
     """Return the inner products (r, m, m) of the rows' differences from a ``centre`` (d,).
 
@@ -110,6 +120,12 @@ def average_order_statistics(rows: OnDevice, low: int, high: int, trimmed: bool)
         is_kept = neighbours == (lowest if low == high else neighbours.clamp(lowest, highest))
         counts.append(is_kept.sum(dim=1, dtype=torch.int32))  # The sum converts the mask, by default to 8 bytes each.
     return OnDevice(value), download(sum(counts[1:], counts[0].long())) / rows.shape[1]
+
+
+def subtract_run_means(vector: OnDevice, length: int) -> Any:
+    """Return a vector without the mean of each run of ``length`` numbers. Its own length is a multiple of that."""
+    runs = vector.tensor.reshape(-1, length)
+    return OnDevice((runs - runs.mean(dim=1, keepdim=True)).reshape(-1))
 
 
 def find_equal_rows(blocks: Sequence[OnDevice], vector: OnDevice) -> NDArray[np.bool_]:

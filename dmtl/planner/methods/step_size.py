@@ -12,8 +12,9 @@ The result becomes an ordinary setting of the stored run, so a resumed run does 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import cache, partial
 from statistics import median_low
 
 import numpy as np
@@ -22,8 +23,12 @@ from dmtl.algorithms.auto.median_pull.method import ADAM_STEP_SIZE
 from dmtl.algorithms.auto.median_pull.record import bound_losses
 from dmtl.algorithms.auto.median_pull.validated_pull import split_for_trial
 from dmtl.algorithms.local_steps.steps import Moments, run_adam
+from dmtl.core.device.ability import find_host_component
+from dmtl.core.device.array import LONG, to_device
+from dmtl.core.device.lockstep import Lockstep
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Vec
+from dmtl.planner.building.devices import get_task_device, is_device_wanted
 from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
 from dmtl.tasks.rows import NetworkTask
 
@@ -33,6 +38,8 @@ _TRIAL_STEP_FACTOR = 2
 """A trial multiplies the candidate step size by this factor, because a trial is much shorter than the run."""
 _HELD_OUT_SHARE = 0.2
 _MAX_VOTERS = 25
+_TRIAL_VECTORS = 8
+"""The number of vectors that a step of Adam holds at once."""
 
 
 def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
@@ -41,10 +48,11 @@ def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
     voters = make_rng(plan.config.seed, Purpose.INIT, rank_count).permutation(rank_count)[:_MAX_VOTERS].tolist()
     tasks = get_tasks(plan)
     tasks.get(get_datasets(plan).ranks[0])  # This gathers the common scale, so processes without voters must join.
+    device_scores = _score_on_device(plan, [rank for rank in voters if rank in plan.held])
 
     def fill_ballot(rank: int) -> list[Vec]:
         ballot = np.zeros(len(STEP_SIZES))
-        if rank in voters and (scores := _score_candidates(plan, rank)):
+        if rank in voters and (scores := device_scores()[rank] if device_scores else _score_candidates(plan, rank)):
             ballot[np.argmin(scores)] = 1
         return [ballot]
 
@@ -61,7 +69,23 @@ def count_ballots(ballots: Iterable[Vec], trusts_majority: bool) -> float:
     return median_low(votes) if trusts_majority else min(votes)
 
 
-def _score_candidates(plan: Plan, rank: int) -> list[float]:
+def _score_on_device(plan: Plan, ranks: list[int]) -> Callable[[], dict[int, list[float]]] | None:
+    """Return a function that runs the trials of some ranks side by side, once, or None if they need the host."""
+    task = get_tasks(plan).get(ranks[0]) if ranks else None
+    device = get_task_device(task)
+    if not (task and is_device_wanted(device) and task.dim >= LONG and find_host_component(task) is None):
+        return None
+
+    @cache
+    def score_ranks() -> dict[int, list[float]]:
+        steps = [partial(_score_candidates, plan, rank, device) for rank in ranks]
+        step_bytes = _TRIAL_VECTORS * task.dim * np.dtype(plan.config.dtype).itemsize
+        return dict(zip(ranks, Lockstep().run(steps, step_bytes), strict=True))
+
+    return score_ranks
+
+
+def _score_candidates(plan: Plan, rank: int, device: str = "") -> list[float]:
     """Return a rank's held-out loss after a short trial of each of the ``STEP_SIZES``.
 
     The list is empty if the task is not a neural network, or cannot hold out a row.
@@ -74,6 +98,8 @@ def _score_candidates(plan: Plan, rank: int) -> list[float]:
     initial_model = np.asarray(
         task.start(make_rng(config.seed, Purpose.START)) if initial_model is None else initial_model, config.dtype
     )
+    if device:
+        initial_model = to_device(initial_model, device)
     # A task caches each split of its rows, so the trial splits a copy of the task.
     training_task, held_out_task, loss_scale = split_for_trial(replace(task), _HELD_OUT_SHARE, initial_model)
     if not held_out_task.training_rows:

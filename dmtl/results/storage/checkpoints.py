@@ -33,6 +33,7 @@ import msgspec
 import numpy as np
 
 from dmtl.algorithms import wrappers
+from dmtl.core.device.array import OnDevice, to_host
 from dmtl.core.errors import ResultsError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
@@ -89,7 +90,8 @@ def make_checkpoint(state: NodeState) -> Checkpoint:
     """Return the part of a node's state that has to be saved."""
     view = state.view
     received = (state.inbox.flat, state.inbox.age) if view.colluders else ()
-    return Checkpoint(view.round, view.trust, state.model, state.memory, state.attack, received, state.channel)
+    checkpoint = Checkpoint(view.round, view.trust, state.model, state.memory, state.attack, received, state.channel)
+    return to_host(checkpoint) if isinstance(getattr(state.model, "x", None), OnDevice) else checkpoint
 
 
 def flatten_to_arrays(state: Any, path: str = "") -> dict[str, Any]:

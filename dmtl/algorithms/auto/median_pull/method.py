@@ -22,6 +22,7 @@ from dmtl.algorithms.coupled._bounded_pull import CLEAR_RISE, choose_pull_share,
 from dmtl.algorithms.local_steps.steps import EPSILON, Moments, Training, check_training, run_adam
 from dmtl.core._decision import Decision, MethodFacts
 from dmtl.core.checks import check_share
+from dmtl.core.device.array import stack_rows
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Smooth
@@ -130,6 +131,7 @@ class MedianPull(Algorithm[State]):
     restless: ClassVar[bool] = True
     _default_rounds: ClassVar[int] = 100
     _preferred_screen: ClassVar[str] = "average"
+    runs_on_device: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_share("median-pull", "strength", self.strength)
@@ -306,7 +308,7 @@ class MedianPull(Algorithm[State]):
             return float(not needs_evidence)
         if not (probe.checks or probe.borrowed is not None or needs_evidence):
             return choose_pull_share(psi, pull, 1.0, task)
-        gains = compute_gains(*task.held_out_losses(np.array([psi, psi + pull / 2])))
+        gains = compute_gains(*task.held_out_losses(stack_rows([psi, psi + pull / 2])))
         if len(gains) == 1:  # A single loss is the mean of many rows.
             return float(gains[0] > 0 if needs_evidence else gains[0] >= 0)
         if needs_evidence or probe.borrowed is None:

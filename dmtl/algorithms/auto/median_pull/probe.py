@@ -32,6 +32,8 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.auto.median_pull.pull_checks import Checks, find_copies, find_fast_neighbours
 from dmtl.algorithms.auto.median_pull.vote import Voters, compute_vote
+from dmtl.core.device.array import OnDevice
+from dmtl.core.device.passes import subtract_run_means
 from dmtl.core.types import Mask, Mat, Vec
 
 BLOCK_LENGTH = 2**19 - 1
@@ -258,12 +260,14 @@ def _choose_sample_indices(length: int) -> NDArray[np.int64]:
     The gaps between the runs vary, because otherwise all could lie in the same columns of a weight matrix.
     """
     if length <= SAMPLE_LENGTH:
-        return np.arange(length)
-    strata = np.arange(SAMPLE_LENGTH // RUN_LENGTH)
-    golden_ratio = (1 + sqrt(5)) / 2
-    starts = (strata + strata * golden_ratio % 1) * (length - RUN_LENGTH) / len(strata)
-    runs: NDArray[np.int64] = starts.astype(np.int64)[:, None] + np.arange(RUN_LENGTH)
-    return runs.ravel()
+        indices = np.arange(length)
+    else:
+        strata = np.arange(SAMPLE_LENGTH // RUN_LENGTH)
+        golden_ratio = (1 + sqrt(5)) / 2
+        starts = (strata + strata * golden_ratio % 1) * (length - RUN_LENGTH) / len(strata)
+        indices = (starts.astype(np.int64)[:, None] + np.arange(RUN_LENGTH)).flatten()
+    indices.flags.writeable = False  # A device then keeps its copy.
+    return indices
 
 
 def _centre_runs(sample: Vec) -> Vec:
@@ -274,7 +278,10 @@ def _centre_runs(sample: Vec) -> Vec:
     """
     if len(sample) < RUN_LENGTH**2:
         return sample
-    runs = sample[: len(sample) - len(sample) % RUN_LENGTH].reshape(-1, RUN_LENGTH)
+    whole_runs = sample[: len(sample) - len(sample) % RUN_LENGTH]
+    if isinstance(whole_runs, OnDevice):
+        return subtract_run_means(whole_runs, RUN_LENGTH)
+    runs = whole_runs.reshape(-1, RUN_LENGTH)
     means = runs @ np.full(RUN_LENGTH, 1 / RUN_LENGTH, runs.dtype)
     return np.ravel(runs - means[:, None])
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl.core.device.array import OnDevice
 from dmtl.core.types import Mask, Mat, Vec
 
 MAX_PACE_RATIO = 1.4
@@ -114,5 +115,7 @@ def _compute_lag_vectors(positions: Mat) -> Mat:
 
 def _compute_row_norms(rows: Mat) -> Vec:
     """Return the norm of each row, in double precision because a malicious one may be huge."""
+    if isinstance(rows, OnDevice):
+        return np.linalg.norm(rows.astype(np.float64), axis=1)
     lengths: Vec = np.sqrt(np.einsum("ij,ij->i", rows, rows, dtype=np.float64))
     return lengths

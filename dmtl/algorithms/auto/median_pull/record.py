@@ -24,6 +24,7 @@ import numpy as np
 from dmtl.algorithms.auto.median_pull.probe import LEAK, Probe, gather_relatedness
 from dmtl.algorithms.auto.median_pull.pull_checks import HISTORY_DECAY
 from dmtl.algorithms.auto.median_pull.vote import Voters, compute_vote
+from dmtl.core.device.array import stack_rows
 from dmtl.core.task import Weighted
 from dmtl.core.types import Mask, Mat, Vec
 
@@ -50,7 +51,7 @@ class _Sampled(Protocol):
     _balanced_sample: Any
     _sample_targets: Mat | None
     _sample_losses: Callable[[Mat], Mat]
-    _predict: Callable[[Any, Vec], Mat]
+    _predict_each: Callable[[Any, Iterable[Vec]], Sequence[Mat]]
     _divide_rows: Callable[[float, bool], tuple[Weighted, Weighted]]
 
 
@@ -193,9 +194,9 @@ def assess_models(task: _Sampled, models: Iterable[Vec]) -> tuple[Mat, Mask | No
     """
     targets = task._sample_targets
     if targets is None:
-        return task._sample_losses(np.array(list(models))), None
+        return task._sample_losses(stack_rows(list(models))), None
     with np.errstate(all="ignore"):  # A malicious model may be huge.
-        outputs = [task._predict(task._balanced_sample, model) for model in models]
+        outputs = task._predict_each(task._balanced_sample, models)
         predictions = np.array(outputs, np.float64).reshape(-1, *targets.shape)
         squared_errors = np.square(predictions - targets).sum(axis=2)
         losses = -np.log((predictions * targets).sum(axis=2) + 1e-30) if task.classes else squared_errors / 2

@@ -45,6 +45,7 @@ from dmtl.algorithms.auto.median_pull.probe import Probe, split_into_blocks
 from dmtl.algorithms.auto.median_pull.record import NEGLIGIBLE_SHARE, Obstacle, Record, assess_models
 from dmtl.algorithms.local_steps.steps import Moments
 from dmtl.algorithms.wrappers.personal import Cut, Shared, select_parameters
+from dmtl.core.device.array import make_zeros
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.task import Weighted
@@ -108,9 +109,13 @@ class ValidatedPull(Algorithm[State]):
 
     needs = Needs.EDGEWISE
     restless = True
+    runs_on_device = True
 
     def __str__(self) -> str:
         return str(self.method)
+
+    def _list_parts(self) -> tuple[Any, ...]:
+        return (self.method,)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of the shared layers."""
@@ -273,7 +278,7 @@ class ValidatedPull(Algorithm[State]):
         """Return a network after a round of training. With hold_out it takes half as many steps of twice the size."""
         borrowed = gather_borrowed(probes)
         if borrowed is not None and self.private:
-            private_part = np.zeros(len(network.w) - len(borrowed), borrowed.dtype)
+            private_part = make_zeros(len(network.w) - len(borrowed), borrowed)
             borrowed = Cut.from_task(task, self.private).assemble_model(borrowed, private_part)
         if not self.method.hold_out:
             return Network(*self.method.train(*network, task, view, round_offset, borrowed))

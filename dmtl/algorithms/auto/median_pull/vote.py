@@ -9,11 +9,13 @@ Byzantine minority is still a minority of the votes. If honest neighbours do, th
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
 from dmtl.core._sorting_networks import build_program
+from dmtl.core.device.array import OnDevice, make_zeros
+from dmtl.core.device.passes import order_columns
 from dmtl.core.types import Mask, Mat, Vec
 
 _TILE_COLUMNS = 2**15
@@ -56,9 +58,10 @@ def compute_vote(own: Vec, others: Mat, is_present: Mask, trust: Vec, minority: 
     count = max(1 + len(rows), 2 * minority + 1)
     trimmed = (count - 1) // 2 if is_median else max(minority, count // 3)
     result = np.empty_like(own)
-    votes = np.zeros((count, min(len(own), _TILE_COLUMNS)), own.dtype)
-    for offset in range(0, len(own), _TILE_COLUMNS):
-        tile = slice(offset, offset + _TILE_COLUMNS)
+    width = own.list_tiles(rows=count)[0].stop if isinstance(own, OnDevice) else _TILE_COLUMNS
+    votes = make_zeros((count, min(len(own), width)), own)
+    for offset in range(0, len(own), width):
+        tile = slice(offset, offset + width)
         tile_votes = votes[:, : len(own[tile])]
         for vote, row in zip(tile_votes[1:], rows, strict=False):
             if trust[row]:
@@ -72,7 +75,9 @@ def compute_vote(own: Vec, others: Mat, is_present: Mask, trust: Vec, minority: 
 def _average_middle_rows(rows: Mat, trimmed: int) -> Vec:
     """Return each column's trimmed mean. Minima and maxima of whole rows are many times faster than a sort."""
     ranks = tuple(range(trimmed, len(rows) - trimmed))
-    if len(rows) > _MAX_NETWORK_ROWS:
+    if isinstance(rows, OnDevice):
+        middle_rows = order_columns(rows, 0, ranks, range(0))
+    elif len(rows) > _MAX_NETWORK_ROWS:
         middle_rows = list(np.sort(rows, axis=0)[list(ranks)])
     else:
         sorting_network = build_program(len(rows), 0, ranks, range(0))
@@ -80,4 +85,4 @@ def _average_middle_rows(rows: Mat, trimmed: int) -> Vec:
         for operation, left, right, result in sorting_network.steps:
             operation(buffers[left], buffers[right], out=buffers[result])
         middle_rows = [buffers[result] for result in sorting_network.results]
-    return np.asarray(sum(row / len(ranks) for row in middle_rows))
+    return cast(Vec, sum(row / len(ranks) for row in middle_rows))
