@@ -34,6 +34,8 @@ class Drag(Rushing):
     target: float = 10.0
     """the value of every coordinate of v"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("drag", "r", self.r, "a share of the way")
         if self.r > 1:

@@ -31,6 +31,8 @@ class Extreme(Attack):
     kind: Literal["mixed", "inf", "minus-inf", "huge", "cap", "denormal", "minus-zero"] = "mixed"
     """which extreme numbers are sent"""
 
+    runs_on_device = True
+
     @property
     def _falsifies_first_model(self) -> bool:
         return self.kind in ("cap", "denormal", "minus-zero")

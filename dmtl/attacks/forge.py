@@ -87,6 +87,7 @@ class Forge(Rushing):
     """what it does with summaries: 'drop' the honest ones, be 'honest', 'equivocate', or 'select' some"""
 
     _falsifies_first_model = False  # It has its own forgeries for each method with seals.
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_choice("forge", "aim", self.aim, get_args(Aim))

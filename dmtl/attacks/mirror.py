@@ -45,6 +45,8 @@ class Mirror(Rushing):
     of: Which = "latest"
     """which message of the target is returned: 'latest' or 'first'"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("mirror", "shift", self.shift, "a factor")
         check_choice("mirror", "of", self.of, get_args(Which))

@@ -32,6 +32,7 @@ class Omit(Attack):
 
     _falsifies_first_model = False
     example = MappingProxyType({"share": 1.0})
+    runs_on_device = True
 
     def __post_init__(self) -> None:
         check_share("omit", "share", self.share, "a share of the targets")

@@ -36,6 +36,8 @@ class Sybil(Rushing):
     sigma: float = 1e-3
     """size of the noise, in lengths of the deviation"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("sybil", "scale", self.scale, "a factor")
         check_non_negative("sybil", "sigma", self.sigma, "a factor")

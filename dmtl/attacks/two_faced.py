@@ -27,6 +27,8 @@ class TwoFaced(Attack):
     scale: float = 1.0
     """c, length of the deviation relative to the honest message"""
 
+    runs_on_device = True
+
     def __post_init__(self) -> None:
         check_non_negative("two-faced", "scale", self.scale, "a factor")
 

@@ -15,6 +15,7 @@ from dmtl.core.device.node import DeviceNode
 from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import LocalRound
 from dmtl.settings.registry import find_component, list_component_names
+from dmtl.study._suite import STANDARD_ATTACKS
 from dmtl.tasks import Torch, joint_gradients
 from tests.support.devices import count_traffic, list_untranslated, on_each_device, torch
 
@@ -119,12 +120,18 @@ def test_a_method(compare, method, device):
     assert traffic["bytes_down"] < count_model_bytes(tasks) * (1.1 if method.startswith(("median", "dpfl")) else 0.02)
 
 
-@pytest.mark.parametrize("attack", [*list_capable("attack"), "backdoor:paced=true", "sign-flip:of=mean"])
+@pytest.mark.parametrize("attack", [*list_capable("attack"), "backdoor:paced=true", "forge:aim=mislead"])
 def test_an_attack(compare, attack, device):
     tasks = make_tasks(device)
     attack = {"sleeper": "sleeper:t0=1", "stale": "stale:s=1"}.get(attack, attack)
     traffic = compare(tasks, DIFFUSION, screen="median", byzantine={1: attack, 2: attack})
     assert traffic["bytes_down"] < 4 * tasks[0].dim
+
+
+def test_the_standard_attacks_are_among_them(compare, device):
+    names = {attack.partition(":")[0] for attack in STANDARD_ATTACKS}
+    assert names - set(list_capable("attack")) == {"label-flip", "noise-features"}  # These change the rows.
+    compare(make_tasks(device), f"{PULL},trust_majority=true", tolerance=1e-2, byzantine={0: "forge:aim=pull"})
 
 
 @pytest.mark.parametrize(

@@ -83,7 +83,12 @@ def _get_operand_type(operand: Any) -> Any:
 
 
 class _Transpose(NamedTuple):
+    """The transpose of the last two axes of some ``rows``, which can only be the right factor of a product."""
+
     rows: OnDevice
+
+    def copy(self) -> _Transpose:
+        return self
 
 
 class OnDevice(NDArrayOperatorsMixin):
@@ -104,8 +109,10 @@ class OnDevice(NDArrayOperatorsMixin):
 
     @property
     def T(self) -> _Transpose:
-        """The transpose of a matrix, which can only be the right factor of a product."""
+        """The transpose of a matrix, as the right factor of a product."""
         return _Transpose(self)
+
+    mT = T
 
     def __len__(self) -> int:
         return self.shape[0]
@@ -183,6 +190,10 @@ class OnDevice(NDArrayOperatorsMixin):
         """Return the numbers in another shape, whose last axis must be long too."""
         return OnDevice(self.tensor.reshape(*shape))
 
+    def swapaxes(self, first: int, second: int) -> OnDevice:
+        """Return a view with two axes swapped. Neither may be the last."""
+        return OnDevice(self.tensor.swapaxes(first, second))
+
     def ravel(self) -> OnDevice:
         """Return the numbers as one vector."""
         return self.reshape(-1)
@@ -211,9 +222,9 @@ class OnDevice(NDArrayOperatorsMixin):
         """Return the minimum along an axis, or of all numbers."""
         return self._reduce(load_torch().amin, axis)
 
-    def any(self, axis: int | None = None) -> Any:
+    def any(self, axis: int | None = None, keepdims: bool = False) -> Any:
         """Return whether any number along an axis, or at all, is not 0."""
-        return self._reduce(load_torch().any, axis)
+        return self._reduce(load_torch().any, axis, keepdim=keepdims)
 
     def all(self, axis: int | None = None) -> Any:
         """Return whether no number along an axis, or at all, is 0."""
@@ -248,7 +259,7 @@ class OnDevice(NDArrayOperatorsMixin):
             return self._call_elementwise(ufunc, operands, out)
         if is_plain_call and ufunc is np.matmul and type(operands[1]) is _Transpose:
             left, right = _place_all(self, (operands[0], operands[1].rows))
-            return download(_multiply(left, right.T))
+            return download(_multiply(left, right.mT))
         if is_plain_call and ufunc in (np.matmul, np.vecdot) and out is None:
             left, right = _place_all(self, operands)
             if ufunc is np.vecdot:
