@@ -103,7 +103,7 @@ def test_ranks_on_the_device_and_on_the_host_are_neighbours_and_get_the_same_mod
     with count_traffic() as traffic:
         results = spawn(partial(train, device, **loop), (0, 2), **options)
     assert traffic["bytes_up"] >= 2 * 2 * 2 * 4 * SIZE
-    assert "pull" in case or not list_untranslated(traffic)
+    assert not list_untranslated(traffic)
     np.testing.assert_allclose(stack(results)[:3], stack(expected)[:3], atol=2e-6)
     np.testing.assert_allclose(stack(results, 1)[:3], stack(expected, 1)[:3], atol=0.02)
     assert stack(results, 1).any()

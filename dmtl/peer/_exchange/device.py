@@ -29,6 +29,9 @@ _SPARE_MESSAGES = 4
 """The room for a screen's result and state, in messages. It also gets a second block, as a pre-screen needs one."""
 _MAX_TILE_BYTES = 2**29
 """The room for the two temporary tiles in double precision of a pass over long rows."""
+_WORKSPACE_BYTES = 2**25
+_MAX_WORKSPACES = 32
+"""cuBLAS takes a workspace for each thread, and a multi-task method may treat so many chunks side by side."""
 
 
 def move_state(state: _State, former_device: Any, device: Any) -> _State:
@@ -102,6 +105,7 @@ class DeviceMailbox:
         rows, f, d = self._block_shape
         message_bytes = f * d * self._dtype.itemsize
         spare_bytes = (rows + _SPARE_MESSAGES) * message_bytes + min(4 * (rows + 2) * message_bytes, _MAX_TILE_BYTES)
+        spare_bytes += min(len(self._chunks), _MAX_WORKSPACES) * _WORKSPACE_BYTES
         try:
             block = _allocate(self._block_shape, self._dtype, self.device)
             _allocate((spare_bytes,), load_torch().uint8, self.device)  # PyTorch keeps it for the next tensors.
