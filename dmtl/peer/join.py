@@ -19,13 +19,13 @@ from dmtl.peer._exchange.lone import LoneBackend
 from dmtl.peer._tensors.names import BY_DEFAULT
 from dmtl.peer.options import read_options
 from dmtl.peer.peer import Peer, close_at_exit
-from dmtl.peer.pieces import Loop, make_coupling
+from dmtl.peer.pieces import Loop, make_coupling, name_method
 from dmtl.peer.process_groups import hide_ranks_from_accelerate
 from dmtl.peer.supervision import supervisors
 from dmtl.planner.screening.budget import fill_budgets
 from dmtl.runtime.observers import issue_warnings
 from dmtl.settings.config import OPEN_END, parse_config
-from dmtl.settings.registry import find_component, get_component_name, list_component_names
+from dmtl.settings.registry import find_component, list_component_names
 from dmtl.settings.settings import combine_settings, merge_options, normalise_specs, to_spec
 from dmtl.settings.specs import make_from_spec, make_screen
 
@@ -187,9 +187,8 @@ def _close_or_abort(peer: Peer) -> None:
 
 def _warn_of_substitute(coupling: Coupling) -> None:
     """Warn if a training loop runs a method other than the one named; 'auto' promises no particular one."""
-    method_class = coupling.form.kind
-    if coupling.name != "auto" and find_component("algorithm", coupling.name) is not method_class:
-        actual_name = get_component_name("algorithm", f"{method_class.__module__}:{method_class.__name__}")
+    if coupling.name != "auto" and find_component("algorithm", coupling.name) is not coupling.form.kind:
+        actual_name = name_method(coupling)
         text = (
             f"in a training loop, method={coupling.name!r} runs {actual_name!r}, "
             f"which 'dmtl show {actual_name}' describes."

@@ -15,12 +15,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, get_loop_form
+from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core._needs import Content
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
 from dmtl.data.pool import Data, Dataset, Partition, Pool
-from dmtl.settings.registry import find_component
+from dmtl.settings.registry import find_component, get_component_name
 from dmtl.settings.settings import to_spec
 from dmtl.settings.specs import get_setting_types, make_from_spec
 
@@ -228,6 +229,14 @@ class Alone(OwnLoop):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return a shape without vectors, since nothing is sent."""
         return 0, task.dim
+
+
+def name_method(method: InnerOuter | Coupling | None) -> str:
+    """Return the name of the method that a loop really runs."""
+    if method is None:
+        return "average"
+    method_class = method.form.kind if isinstance(method, Coupling) else type(method)
+    return get_component_name("algorithm", f"{method_class.__module__}:{method_class.__name__}")
 
 
 def make_coupling(method: Any) -> Coupling:

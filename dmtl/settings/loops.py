@@ -13,4 +13,5 @@ LONE_LOOP = "dmtl.peer.pieces:Alone"
 
 def is_loop_run(config: Mapping[str, Any]) -> bool:
     """Return whether the stored settings of a run are those of a user's loop."""
-    return bool((config.get("task") or {}).get("name") == LOOP_MODEL)
+    task = config.get("task")
+    return isinstance(task, Mapping) and task.get("name") == LOOP_MODEL

@@ -12,8 +12,10 @@ from math import inf
 from statistics import fmean
 
 from dmtl.results.scores.defence_table import Influence
+from dmtl.results.scores.logged import choose_score, find_direction
 from dmtl.results.scores.metric import BACKDOOR_SUCCESS, ONLINE_ERROR, TWIN_BACKDOOR_SUCCESS
 from dmtl.results.verdict.harm import FEW_ROWS, assess_errors, assess_harm
+from dmtl.study._loop.definition import is_loop
 from dmtl.study._results import Ranks, Result
 from dmtl.study._scored_ranks import THREAT_SETTINGS
 
@@ -77,6 +79,9 @@ def has_hidden_ruin(result: Result, scored_ranks: Collection[int], unattacked_ra
     """
     if not 0 < len(scored_ranks) < len(result.ranks):
         return False
+    if is_loop(result.setup):
+        result = result._replace(ranks=_convert_scores(result.ranks), alone=_convert_scores(result.alone))
+        unattacked_ranks = _convert_scores(unattacked_ranks)
     references = {rank: dict(metrics) for rank, metrics in result.ranks.items()}
     for name in (*_JUDGED_METRICS, "test_error", "online_loss"):
         scored_errors = [_read_error(result.ranks[rank], name) for rank in scored_ranks if name in result.ranks[rank]]
@@ -88,3 +93,17 @@ def has_hidden_ruin(result: Result, scored_ranks: Collection[int], unattacked_ra
                 metrics[name] = max(mean_error, *(own_errors or scored_errors))
     influences = _compare_ranks(result, references)
     return bool(influences) and assess_errors(influences).level == "harmful"
+
+
+def _convert_scores(ranks: Ranks) -> Ranks:
+    """Return the score of each rank of a loop as its only metric, a loss. It is left out unless it is such a number.
+
+    A share of which more is better, such as an accuracy, is subtracted from 1.
+    """
+    losses = {}
+    for rank, metrics in ranks.items():
+        score = choose_score(metrics)
+        value = metrics.get(score)
+        loss = -1.0 if value is None else value if find_direction(score) > 0 else 1 - value
+        losses[rank] = {"test_loss": loss} if loss >= 0 else {}
+    return losses

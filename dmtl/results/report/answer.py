@@ -48,7 +48,9 @@ def describe_findings(summaries: Sequence[RunReport]) -> list[str]:
 
 def advise_on_baselines(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list[str]:
     """Return a sentence of advice if there is no local baseline, or if the baseline of the gains could be stronger."""
-    if not any(summary.metric for summary in summaries):  # Without test rows there are no gains.
+    if not any(
+        summary.metric or summary.logged_scores for summary in summaries
+    ):  # Without test rows there are no gains.
         return []
     if not any(is_learning_alone(run.config) for run in runs):
         configs_without_baseline = [
@@ -80,7 +82,7 @@ def _list_findings(summary: RunReport) -> list[str]:
     success = summary.backdoor_success
     is_in_verdict = summary.defence and summary.defence.backdoor_rates
     backdoor = "" if success is None or is_in_verdict else f"the success of the backdoor is {success:.1%}"
-    gains = _describe_gains(summary)
+    gains = _describe_logged_scores(summary) if summary.has_other_scores else _describe_gains(summary)
     return [
         _describe_online_error(summary.online) if summary.online else "",
         *_describe_auc(summary),
@@ -91,6 +93,18 @@ def _list_findings(summary: RunReport) -> list[str]:
         backdoor,
         summary.privacy,
     ]
+
+
+def _describe_logged_scores(summary: RunReport) -> str:
+    """Return a clause with each score of a loop, its number of ranks, and the gain if there is a baseline."""
+    total = sum(score.ranks for score in summary.logged_scores)
+    clauses = []
+    for score in summary.logged_scores:
+        finding = f"{score.metric} is {format_number(score.mean)}" if score.metric else "there is no score"
+        clauses.append(f"{finding} on {score.ranks} of {total} ranks")
+    if summary.logged_gain is not None:
+        clauses.append(f"the mean gain over {summary.baseline} is {format_number(summary.logged_gain, sign=True)} %")
+    return "; ".join(clauses)
 
 
 def _describe_online_error(online: Online) -> str:

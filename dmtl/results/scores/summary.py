@@ -66,6 +66,18 @@ class Classes:
 
 
 @dataclass(frozen=True, slots=True)
+class LoggedScore:
+    """The mean of the ranks that a user's loop judges by one metric."""
+
+    metric: str
+    mean: float | None
+    ranks: int
+    """The number of these ranks."""
+    gain: float | None
+    """Their mean gain over the baseline in per cent, if it is known for all of them."""
+
+
+@dataclass(frozen=True, slots=True)
 class Series:
     """Means over the honest ranks by round. All tuples have the same length."""
 
@@ -228,6 +240,19 @@ class RunReport:
     graph: str = ""
     nodes: tuple[str, ...] = ()
     """The name of each rank's node, unless these names are the ranks."""
+    logged_scores: tuple[LoggedScore, ...] = ()
+    """The scores of the scored ranks of a user's loop, each of which has one."""
+
+    @property
+    def has_other_scores(self) -> bool:
+        """Whether a loop judges any rank by another metric than ``metric``, so that ``error`` does not cover it."""
+        return any(score.metric != self.metric for score in self.logged_scores)
+
+    @property
+    def logged_gain(self) -> float | None:
+        """The mean gain of a loop's ranks over the baseline in per cent, if it is known for all of them."""
+        gains = [score.gain for score in self.logged_scores for _ in range(score.ranks)]
+        return None if None in gains else average_known(gains)
 
     @property
     def scored_outcomes(self) -> list[Outcome]:

@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.regularised._screened.method import Screenable
+from dmtl.core.arrays import group_by
 from dmtl.inputs.kinds import Change, add_remedy
 from dmtl.inputs.text import escape_controls
 from dmtl.planner.choices.rank_order import has_former_order
@@ -39,11 +40,13 @@ from dmtl.results.scores.caveats import (
 from dmtl.results.scores.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results.scores.following import describe_following
 from dmtl.results.scores.formatting import join_names
+from dmtl.results.scores.logged import choose_score, compute_gain
 from dmtl.results.scores.message_status import count_status
 from dmtl.results.scores.metric import AUC, choose_default_metric, compute_minority_share
 from dmtl.results.scores.reader import Column, RankRun, Run, format_spec
 from dmtl.results.scores.summary import (
     Classes,
+    LoggedScore,
     Outcome,
     RunReport,
     Series,
@@ -56,6 +59,7 @@ from dmtl.results.verdict.advice import SHORTER_STEPS, advise_on_growth
 from dmtl.results.verdict.defence import read_defence, read_screen
 from dmtl.settings.config import OPEN_END, Config
 from dmtl.settings.families import name_graph
+from dmtl.settings.loops import is_loop_run
 from dmtl.settings.registry import BUILTIN, find_component
 
 _MAX_LOSS_RATIO = 2.0
@@ -238,6 +242,7 @@ def summarise_run(run: Run, baseline: Run | None = None) -> RunReport:
         auc_gain=average_known(outcome.auc_gain for outcome in honest_outcomes),
         minority_share=compute_minority_share(rank.ranking.counts for rank in run.scored),
         privacy=_describe_privacy(run),
+        logged_scores=_summarise_logged_scores(run, baseline),
         backdoor_success=average_known(rank.get_last("backdoor_success") for rank in run.scored),
     )
 
@@ -442,6 +447,26 @@ def _compute_outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
         )
 
     return tuple(make_outcome(rank) for rank in run.ranks)
+
+
+def _summarise_logged_scores(run: Run, baseline: Run | None) -> tuple[LoggedScore, ...]:
+    """Return the mean of each score that a user's loop has logged. Other runs have none."""
+    if not is_loop_run(run.config):
+        return ()
+    lone_ranks = {rank.rank: rank for rank in baseline.honest} if baseline else {}
+    scores = []
+    for metric, ranks in group_by(run.scored, _choose_logged_score).items():
+        values = [rank.get_last(metric) for rank in ranks]
+        lone_values = [lone_ranks[rank.rank].get_last(metric) if rank.rank in lone_ranks else None for rank in ranks]
+        gains = [compute_gain(metric, *pair) for pair in zip(values, lone_values, strict=True)]
+        gain = None if None in gains else average_known(gains)
+        scores.append(LoggedScore(escape_controls(metric), average_known(values), len(ranks), gain))
+    return tuple(scores) if any(score.metric for score in scores) else ()
+
+
+def _choose_logged_score(rank: RankRun) -> str:
+    """Return the score of a loop's rank. The training loss is none, since every log has a column for it."""
+    return choose_score(name for name in rank.table if name != "loss")
 
 
 def _get_log_loss(run: Run, rank: RankRun) -> float | None:

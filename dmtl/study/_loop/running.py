@@ -26,7 +26,6 @@ from dmtl.core.errors import ConfigError, DmtlError, TransportError
 from dmtl.data.optional import import_optional_module
 from dmtl.inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.mpi.local_job import build_job_environment, build_mpirun_command, run_job
-from dmtl.peer.join import LOCAL
 from dmtl.peer.spawn import spawn
 from dmtl.results.scores.logged import choose_score
 from dmtl.results.scores.reader import RankRun, read_run
@@ -69,7 +68,7 @@ def run_loop(loop: StudiedLoop, key: str, raw_config: Mapping[str, Any], study: 
             return Done(key, [], outcome, weakness="")
         facts = {"seconds": perf_counter() - start_time, "folder": f"{OUTPUT_FOLDER}/{folder.name}"}
         run = _join_ranks(key, outcome, facts)
-        if study and order.method != LOCAL:
+        if study:
             _store_course(run, folder / _RUN_FOLDER, study)
         return _check_scores(run)
 

@@ -27,6 +27,7 @@ from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT
 from dmtl.results.scores.formatting import wrap_to_terminal
+from dmtl.results.scores.logged import GAIN, find_direction
 from dmtl.results.scores.metric import BACKDOOR_SUCCESS, TWIN_BACKDOOR_SUCCESS, WORSE_THAN_ALONE_RATIO
 from dmtl.results.verdict.harm import is_rise_evident, judge_seeds
 from dmtl.settings.byzantine_count import parse_count
@@ -34,6 +35,7 @@ from dmtl.settings.config import parse_config
 from dmtl.settings.stored_code import admit_stored_code
 from dmtl.study._comparison import describe_capacity
 from dmtl.study._harm import find_unattacked_ranks, judge_harm
+from dmtl.study._loop.scoring import has_loops
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import Records
 from dmtl.study._results import COST_METRICS, Ranks, Result
@@ -68,7 +70,7 @@ _MEANINGS = {
     _UNCERTAIN: "the error rose, but rows and seeds are too few to confirm it.",
     _NO_CREDIT: "the method used no honest message or has the error of learning alone: it may have stopped borrowing.",
     _NOT_JUDGED: "a verdict needs all runs of its count, and the same runs with byzantine=0, or for a backdoor its "
-    "twin.",
+    "twin. The score of a loop must be an error or a share.",
 }
 
 
@@ -105,6 +107,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         metric = choose_metric(runs, "test_error" if layout.metric == "accuracy" else layout.metric)[0]
         check_metric(runs, metric, must_be_common=False)
         name = "1 - " * (get_metric_sign(metric) < 0) + name_metric_for_axis(metric)
+        name = "100 - gain in %" if metric == GAIN else name
         rows = [[", ".join(line_settings) or "screen", "tolerates", "outcome", "loses to alone"]]
         for line, line_runs in lines.items():
             counts = _count_attackers(line_runs, runs)
@@ -157,6 +160,11 @@ def _judge_attack(seeds: Sequence[Result], references: Mapping[int, Ranks]) -> s
     metrics = [metric, "test_loss"] if metric in RATES else [metric]
     samples = np.array([[_average_errors(run, references[id(run)], name) for run in seeds] for name in metrics])
     seed_levels = [judge_harm(run, references[id(run)]) for run in seeds]
+    if has_loops(seeds):  # Their numbers of test rows are unknown, so only the seeds can confirm a rise.
+        seed_levels = ["none"] * len(seeds)
+        if not (find_direction(metric) and (samples[0, :, :2] >= 0).all()):
+            return _NOT_JUDGED
+        samples = samples[:1]
     levels = {judge_seeds(seed_levels, *sample.T[:2].tolist()) for sample in samples}
     means = samples.mean(axis=1)
     if "harmful" in levels:

@@ -41,6 +41,8 @@ _SUITABLE_RUNS = (
 
 def draw_chart(sweep: Sweep, width: int) -> Chart:
     """Return the chart, with a point for each graph and a line for each combination of the other settings."""
+    if sweep.grid.has_loop:
+        raise ConfigError("the figure spectral-gap needs the minimiser of a built-in loss. Give --plot convergence.")
     metric = sweep.layout.metric or "rounds"
     if metric not in ("rounds", "bytes"):
         raise ConfigError(f"the figure spectral-gap has no metric {metric!r}. Give rounds or bytes.")

@@ -14,6 +14,7 @@ from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.scores.formatting import format_number, shorten_name, wrap_to_terminal
+from dmtl.results.scores.logged import GAIN
 from dmtl.study._plots._charts import Chart, Sweep
 from dmtl.study._plots.drawing import MAX_PANELS, MAX_TICK_LABELS, Records
 from dmtl.study._results import COST_METRICS, Ranks, Result
@@ -139,5 +140,6 @@ def _draw_panel(axes: Axes, records: Records, all_lines: Sequence[str]) -> None:
     labels = [escape_label(shorten_name(task.removeprefix("rank "), 14), task) for task in tasks if is_named]
     axes.set_xticks(range(len(labels)), labels, fontsize=6, rotation=90 if len("".join(labels)) > 30 else 0)
     axes.set_xlabel("task" if is_named else f"{len(tasks)} tasks")
-    axes.set_ylabel(escape_label(f"gain in {name_metric_for_axis(records[0]['metric'])}"))
+    name = name_metric_for_axis(records[0]["metric"])
+    axes.set_ylabel(escape_label(name if records[0]["metric"] == GAIN else f"gain in {name}"))
     canvas.style_axes(axes)

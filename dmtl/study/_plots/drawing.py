@@ -40,6 +40,7 @@ from dmtl.results.report.lettering import escape_label
 from dmtl.results.report.trust_map import FEW_RANKS, TRUST_LABEL, draw_trust, make_trust_colour_map
 from dmtl.results.scores.caveats import SAMPLED_ROWS, describe_samples
 from dmtl.results.scores.formatting import shorten_name
+from dmtl.results.scores.logged import choose_score
 from dmtl.results.scores.metric import AUC, METRIC_SYNONYMS, METRICS, choose_default_metric
 from dmtl.results.scores.reader import RankRun, Run
 from dmtl.results.storage.folder import to_json_value
@@ -167,12 +168,12 @@ def _get_course(source: Source, kind: str, metric: str, x_quantity: str) -> Cour
     course = source.get_course("" if kind in _LEARNED_PLOTS else metric or "loss")
     if kind not in _LEARNED_PLOTS:
         course = course.select_final_run()
-        names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
+        names = _list_drawable_metrics(course)
         if source.losses and any(course.curves.get("bytes", ())) and "disagreement" not in course.curves:
             names.append("disagreement")  # Repeating the run gives it.
         if x_quantity == "seconds" and "seconds" not in names:
             raise ConfigError("it has not stored its seconds by round")
-        if metric != "gap" and (metric or "loss") not in names:
+        if metric != "gap" and (metric or _choose_metric([course])) not in names:
             raise ConfigError(f"it has no {metric or 'loss'!r}, only {', '.join(names) or 'its start'}")
     elif not any(getattr(member, _LEARNED_PLOTS[kind].field) for member in course.members):
         raise ConfigError(f"the figure needs {_LEARNED_PLOTS[kind].need} of 2 to {MAX_DRAWN_RANKS} ranks")
@@ -281,11 +282,19 @@ def _draw_convergence(
 
 
 def _choose_metric(courses: Sequence[Course]) -> str:
-    """Return the AUC if classes are rare, or the first test metric that all runs have, or else the training loss."""
+    """Return the AUC if classes are rare, or the first test metric that all runs have, or else the training loss.
+
+    A user's loop may have logged neither, and then its score counts.
+    """
     names = set.intersection(*(set(course.curves) for course in courses))
     if AUC in names and all(course.has_rare_classes for course in courses):
         return AUC
-    return choose_default_metric(names) or "loss"
+    has_loss = any("loss" in _list_drawable_metrics(course) for course in courses)
+    return choose_default_metric(names) or ("loss" if has_loss else choose_score(names - {"loss"}) or "loss")
+
+
+def _list_drawable_metrics(course: Course) -> list[str]:
+    return [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
 
 
 def _find_varied_settings(runs: Sequence[Mapping[str, Any]]) -> set[str]:

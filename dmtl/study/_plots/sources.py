@@ -31,14 +31,17 @@ from dmtl.inputs.places import guard_imports
 from dmtl.inputs.text import join_first_items
 from dmtl.planner.plan import plan_for_runner
 from dmtl.results.scores.hindsight import refuse_code
+from dmtl.results.scores.logged import choose_score, find_direction
 from dmtl.results.scores.metric import AUC
 from dmtl.results.scores.reader import Run
 from dmtl.results.verdict.metrics import measure_late_loss_change
 from dmtl.runtime.runner import Runner
 from dmtl.settings.config import parse_config
 from dmtl.settings.families import is_screened_variant
+from dmtl.settings.loops import is_loop_run
 from dmtl.settings.settings import normalise_specs, read_spec
 from dmtl.settings.specs import find_builtin_method
+from dmtl.study._loop.definition import is_loop
 from dmtl.study._plots.course import (
     CURVES_FOLDER,
     Course,
@@ -119,6 +122,8 @@ class Source:
         if self.course is None or is_missing:
             if not self.settings:
                 raise ConfigError("its folder lacks its settings")
+            if is_loop(self.settings) or is_loop_run(self.settings):
+                raise ConfigError("its training loop has not logged what the figure needs")
             try:
                 with guard_imports(refuse_code), np.errstate(all="ignore"):
                     new_course = self._repeat_run(metric if is_missing else "")
@@ -250,9 +255,26 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
         source.is_from_other_release = is_other
         source.is_personalised = bool(run.config.get("personalise"))
         source.notes = ["Only ranks that are honest in all runs are scored."] * bool(run.unscored)
+        if is_loop_run(run.config):
+            source.notes = [*source.notes, *_describe_mixed_scores([rank.table for rank in run.scored])]
         source.unconverged = bool(losses and not run.config.get("stop") and measure_late_loss_change(run))
         sources.append(source)
     return sources
+
+
+def _describe_mixed_scores(ranks: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return a sentence if the ranks of a loop, which have logged these metrics, differ in their scores."""
+    scores = sorted({*map(choose_score, ranks)} - {""})
+    if len(scores) < 2:
+        return []
+    return [f"The ranks' scores are {' or '.join(scores)}, and a curve covers only those that log its metric."]
+
+
+def _average_logged_metrics(ranks: Sequence[Mapping[str, float | None]]) -> dict[str, float]:
+    """Return the mean of each score of a loop over the ranks that log it."""
+    names = {name for metrics in ranks for name in metrics if find_direction(name)}
+    means = {name: np.array([metrics[name] for metrics in ranks if name in metrics], float).mean() for name in names}
+    return {name: float(mean) for name, mean in means.items() if np.isfinite(mean)}
 
 
 def _average_test_metrics(ranks: Sequence[Mapping[str, float | None]]) -> dict[str, float]:
@@ -284,6 +306,9 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
     notes = condense_notes(
         [*describe_setup(included_results, grid.over), *describe_comparison(included_results, included_results)]
     )
+    if grid.has_loop:
+        notes += _describe_mixed_scores([metrics for result in included_results for metrics in result.ranks.values()])
+    average_baseline = _average_logged_metrics if grid.has_loop else _average_test_metrics
     is_other = is_other_release(grid.release)
     sources = []
     drawn_runs: set[tuple[str, str, int]] = set()
@@ -308,7 +333,7 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
                     result.powerless,
                     load_course(folder, result.key),
                     None if is_other else (folder, result.key),
-                    _average_test_metrics([*result.alone.values()] if result.ranks else []),
+                    average_baseline([*result.alone.values()] if result.ranks else []),
                     result.is_variant,
                     result.is_personalised,
                     notes,
