@@ -223,6 +223,9 @@ def _find_replaced(input_rows: Mat, output_rows: Mat) -> Mask:
     """Return a mask (k,) of the neighbours whose rows a pre-screen has replaced by the local vector."""
     local_row = output_rows[0]
     if isinstance(local_row, OnDevice):
+        first_column = output_rows[:, 0]
+        if not (first_column[1:] == first_column[0]).any():
+            return np.zeros(len(first_column) - 1, np.bool_)
         is_local, was_local = find_equal_rows((output_rows[1:], input_rows[1:]), local_row)
         return is_local & ~was_local
     is_replaced: Mask = output_rows[1:, 0] == local_row[0]  # One column rules out almost all other rows.

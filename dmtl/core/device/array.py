@@ -157,7 +157,7 @@ class OnDevice(NDArrayOperatorsMixin):
                 is_mask = np.asarray(part).dtype == np.bool_
                 parts.append(upload_indices(np.flatnonzero(part) if is_mask else part, self.tensor.device))
             else:
-                parts.append(int(part) if isinstance(part, np.integer | np.ndarray) else part)
+                parts.append(part if part is None or part is ... or type(part) is slice else int(part))
         reaches_last_axis = axes >= self.ndim or any(part is ... for part in parts)
         return tuple(parts), not (reaches_last_axis and type(parts[-1]) is int)
 

@@ -30,12 +30,12 @@ _MAX_COHORT = 32
 class Stage(IntEnum):
     """The order in which requests are served.
 
-    A gradient waits until every step needs one or has ended. So the ranks that share it, on which its last bits depend,
-    do not change if a cache saves one of them a download.
+    A pass or a gradient waits until no step needs a download. So the ranks that share it, on which its last bits
+    depend, do not change if a cache saves one of them a download.
     """
 
-    PASS = 0
-    DOWNLOAD = 1
+    DOWNLOAD = 0
+    PASS = 1
     GRADIENT = 2
 
 
