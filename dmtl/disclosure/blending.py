@@ -1,36 +1,120 @@
-"""Average the rows that a site's models would single out."""
+"""Hide the rows that a site's models would single out, by averaging them or by leaving out columns.
+
+Theory of operation
+-------------------
+The models of many rounds determine a site's sums of products, so these sums must single out no unit. The exposed units
+are divided into *cells* of ``min_count`` units or more, and each row gets the mean features of its cell. The means of
+the columns stay as they are, and least squares stays unbiased. Taking units out of the rest may expose further ones.
+
+At a small site that can take most units. It then leaves out the columns in which the fewest units stand out, by making
+them constant, until the rest can be hidden. This always ends: without any column, no feature is sent.
+"""
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import numpy as np
+from numpy.typing import NDArray
 
-from dmtl.core.types import Mat
-from dmtl.disclosure.exposure import find_marked_rows, find_rare_cells
+from dmtl.core.types import Mask, Mat
+from dmtl.disclosure.exposure import (
+    Groups,
+    count_units,
+    find_marked_rows,
+    find_rare_cells,
+    find_rare_columns,
+    mark_deviations,
+    number_units,
+)
 
 
-def blend_exposed_rows(x: Mat, targets: Mat, min_count: int, rng: np.random.Generator) -> Mat:
-    """Return ``x`` (m, p), in which each row that sums would single out has the mean of ``min_count`` rows or more.
+class BlendedRows(NamedTuple):
+    """The features that a site's models may show."""
 
-    ``targets`` (m, c) are the target or the indicators of the classes. The means of the columns stay as they are, and
-    least squares stays unbiased. Where that would take most rows, combinations of columns are ignored, and then all
-    features, so that only rows with a rare target are blended.
+    x: Mat
+    """(m, p) The features."""
+    cells: NDArray[np.int64]
+    """(m,) The cell of each blended row, and -1 for the other rows."""
+    is_left_out: Mask
+    """(p,) The columns that were made constant."""
+
+
+def blend_exposed_rows(
+    x: Mat, targets: Mat, min_count: int, rng: np.random.Generator, groups: Groups = None
+) -> BlendedRows:
+    """Return ``x`` (m, p), changed so that its sums of products single out no unit.
+
+    ``targets`` (m, c) are the target or the indicators of the classes.
     """
-    order = rng.permutation(len(x))
-    table = np.hstack((x, targets))
-    for columns, has_combinations in ((table, True), (table, False), (targets, False)):
-        is_blended = np.zeros(len(x), np.bool_)
-        while columns is targets or is_blended.sum() <= max(len(x) / 2, 2 * min_count):
-            rest = columns[~is_blended]
-            is_exposed = find_rare_cells(rest, None, min_count).any(axis=1)
-            if has_combinations and not is_exposed.any():
-                is_exposed = find_marked_rows(rest, min_count) if len(rest) > x.shape[1] else ~is_exposed
+    units = number_units(groups, len(x))
+    order = rng.permutation(units.max(initial=-1) + 1)
+    is_left_out = np.zeros(x.shape[1], np.bool_)
+    # Leaving out columns does not spare the units that have a rare target.
+    has_rare_target = _choose_units(targets, groups, order, min_count, len(order))
+    assert has_rare_target is not None
+    max_units = max(len(order) // 2, 2 * min_count, int(has_rare_target.sum()))
+    while (
+        is_blended := _choose_units(np.hstack((x[:, ~is_left_out], targets)), groups, order, min_count, max_units)
+    ) is None:
+        kept_x = x[:, ~is_left_out]
+        counts = count_units(mark_deviations(kept_x, kept_x), groups)
+        counts[counts == 0] = len(x) + 1  # A constant column shows nothing.
+        is_left_out[~is_left_out] = find_rare_columns(kept_x, groups, min_count) | (counts == counts.min())
+
+    blended_x = x.copy()
+    for column in np.flatnonzero(is_left_out):
+        blended_x[:, column] = _choose_constant(x[:, [column]], groups, min_count)
+    cells = np.full(len(x), -1)
+    blended_units = order[is_blended[order]]
+    for cell, members in enumerate(np.array_split(blended_units, len(blended_units) // min_count or 1)):
+        if len(members):
+            rows = np.concatenate([np.flatnonzero(units == unit) for unit in members])
+            first = blended_x[rows[0]]
+            blended_x[rows] = first + (blended_x[rows] - first).mean(axis=0)  # Equal values stay exact.
+            cells[rows] = cell
+    return BlendedRows(blended_x, cells, is_left_out & (np.ptp(x, axis=0) > 0) if len(x) else is_left_out)
+
+
+def _choose_constant(column: Mat, groups: Groups, min_count: int) -> float:
+    """Return the value that replaces a ``column`` (m, 1): its mean, without the cells that make it rare."""
+    is_usual = ~find_rare_cells(column, groups, min_count)
+    return float(column[is_usual].mean()) if is_usual.any() else 0.0
+
+
+def _choose_units(table: Mat, groups: Groups, order: NDArray[np.int64], min_count: int, max_units: int) -> Mask | None:
+    """Return the units that must be blended, or None if they exceed ``max_units``. ``order`` chooses companions.
+
+    Where the columns are about as many as the rows, some combination marks each row, and none stands out. So the second
+    attempt looks only at combinations of indicators, such as the sum that marks a level without a feature.
+    """
+    units = number_units(groups, len(table))
+    is_indicator = ((table == table.min(axis=0, initial=np.inf)) | (table == table.max(axis=0, initial=-np.inf))).all(0)
+    is_indicator &= (table != table[:1]).any(axis=0)
+    if is_indicator.sum() >= len(order):
+        is_indicator[:] = False
+
+    for is_combined in (np.ones_like(is_indicator), is_indicator):
+        is_blended = np.zeros(len(order), np.bool_)
+        while is_blended.sum() <= max_units:
+            is_rest = ~is_blended[units]
+            is_exposed = _find_exposed(
+                table[is_rest], is_combined, None if groups is None else units[is_rest], min_count
+            )
             if is_exposed.any():
-                is_blended[~is_blended] = is_exposed
-            elif 0 < is_blended.sum() < min(min_count, len(x)):
+                is_blended[units[is_rest][is_exposed]] = True
+            elif 0 < is_blended.sum() < min(min_count, len(order)):
                 is_blended[order[is_blended[order].argmin()]] = True
             else:
-                rows, blended_x = order[is_blended[order]], x.copy()
-                for cell in np.array_split(rows, len(rows) // min_count or 1) if len(rows) else ():
-                    blended_x[cell] = x[cell[0]] + (x[cell] - x[cell[0]]).mean(axis=0)  # Equal values stay exact.
-                return blended_x
-    raise AssertionError("the last attempt has no limit")
+                return is_blended
+    return None
+
+
+def _find_exposed(table: Mat, is_combined: Mask, groups: Groups, min_count: int) -> Mask:
+    """Return the rows (m,) that a column marks, or else a combination of the columns ``is_combined``."""
+    is_exposed: Mask = find_rare_cells(table, groups, min_count).any(axis=1)
+    if is_exposed.any() or not (len(table) and is_combined.any()):
+        return is_exposed
+    if is_combined.all() and len(table) < table.shape[1]:  # This saves a decomposition.
+        return ~is_exposed
+    return find_marked_rows(table[:, is_combined], min_count, groups)

@@ -3,9 +3,10 @@
 Theory of operation
 -------------------
 All rules depend on one threshold, the minimum count. A text value is sent only if that many rows of the site have it,
-and a statistic is sent only if it covers that many rows. The rules depend on the site's own rows alone, so a simulation
-of the same files withholds the same information and has bitwise equal results. A ``Gate`` applies these rules. With a
-minimum count of 1 it is inactive, and nothing is withheld.
+and a statistic is sent only if it covers that many rows. Where the user states groups, callers count these in place of
+rows. The rules depend on the site's own rows alone, so a simulation of the same files withholds the same information
+and has bitwise equal results. A ``Gate`` applies these rules. With a minimum count of 1 it is inactive, and nothing is
+withheld.
 
 Errors fail safe. The text of an error stays at its site, and the others get its ``public`` attribute: the summary of a
 ``TableError``, or else only that the site has a fault. A ``SharedError`` contains only information that all sites
@@ -23,9 +24,11 @@ from contextlib import contextmanager
 from typing import NamedTuple, TypeVar
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
+from dmtl.disclosure.exposure import Groups, count_units_by_code
 
 T = TypeVar("T")
 
@@ -69,6 +72,12 @@ class Gate(NamedTuple):
     def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
         """Return the values that are frequent enough to be disclosed, given the number of rows that have each."""
         return [value for value, count in zip(values, counts, strict=True) if count >= self.min_count]
+
+    def select_frequent_codes(self, values: Sequence[T], codes: NDArray[np.int64], groups: Groups) -> list[T]:
+        """Return the values that may be disclosed, given the index (m,) of each row's value and the row's group."""
+        if not self.is_active:
+            return [*values]
+        return self.select_frequent(values, count_units_by_code(codes, groups, len(values)).tolist())
 
     def warn_of_rare_classes(self, labels: Vec, site: str) -> None:
         """Warn a site that is about to send all its class ``labels`` (m,), if one has too few rows.

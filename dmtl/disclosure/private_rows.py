@@ -19,7 +19,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask, Mat
-from dmtl.disclosure.exposure import Groups, find_marked_rows, find_rare_cells, find_rare_columns, mark_deviations
+from dmtl.disclosure.exposure import (
+    Groups,
+    count_units,
+    find_marked_rows,
+    find_rare_cells,
+    find_rare_columns,
+    mark_deviations,
+    mark_whole_units,
+)
 
 Labels = NDArray[np.int64]
 
@@ -42,6 +50,15 @@ class SummedRows:
     is_incomplete: Mask | None
     """The rows that the summary of the complete rows lacks, or None if the site sends no such summary."""
     has_rare_target: bool = False
+    is_nested: bool = True
+    """Whether the model gives each of the ``groups`` an intercept."""
+
+    @property
+    def has_weights_by_size(self) -> bool:
+        """Whether the model weighs the shared rows by the sizes of their groups, and these sizes differ."""
+        if self.groups is None or self.is_nested:
+            return False
+        return bool(np.ptp(np.unique(self.groups[self.is_shared], return_counts=True)[1]))
 
     def find_exposed(self, rows: Mask, with_targets: bool = True, is_whole_sum: bool = True) -> Mask:
         """Return those of some ``rows`` (m,) that their sums would single out, by a column or a combination of them.
@@ -52,8 +69,8 @@ class SummedRows:
         is_exposed = np.zeros_like(rows)
         is_exposed[rows] = find_rare_cells(columns, self._get_groups(rows), self.min_count).any(axis=1)
         if is_whole_sum and rows.any() and not is_exposed.any():
-            is_exposed[rows] = find_marked_rows(columns, self.min_count)
-        if self.groups is not None and not is_exposed.any():
+            is_exposed[rows] = find_marked_rows(columns, self.min_count, self._get_groups(rows))
+        if self.groups is not None and self.is_nested and not is_exposed.any():
             # The passes of a nested fit show the sums over the groups of each size, and so over those of one row.
             labels, sizes = np.unique(self.groups[rows], return_counts=True)
             is_single = rows & np.isin(self.groups, labels[sizes == 1])
@@ -110,23 +127,26 @@ class SummedRows:
         def exposes_private_rows() -> bool:
             return bool(find_rare_columns(all_measured[~is_shared], self._get_groups(~is_shared), self.min_count).any())
 
-        while (is_shared & ~is_incomplete).sum() >= min_size:
+        while count_units(is_shared & ~is_incomplete, self.groups) >= min_size:
             cells = [cell for cell in (is_shared & ~is_incomplete, is_shared & is_incomplete) if cell.any()]
             # Dropping incomplete rows only if they had one or two events would select them on their outcome.
-            events = mark_deviations(self.targets[cells[0]], self.targets[cells[0]]).sum(axis=0).min()
-            has_few_events = len(cells) > 1 and events * min(cells[1].sum() / cells[0].sum(), 1) < 3 * self.min_count
-            if has_few_events or min(cell.sum() for cell in cells) < min_size:
+            is_event = mark_deviations(self.targets[cells[0]], self.targets[cells[0]])
+            events = count_units(is_event, self._get_groups(cells[0])).min()
+            sizes = [count_units(cell, self.groups) for cell in cells]
+            has_few_events = len(cells) > 1 and events * min(sizes[1] / sizes[0], 1) < 3 * self.min_count
+            if has_few_events or min(sizes) < min_size:
                 is_shared &= ~is_incomplete
             elif (is_exposed := np.any([self.find_exposed(cell, with_targets=False) for cell in cells], axis=0)).any():
-                is_shared &= ~is_exposed
+                is_shared &= ~mark_whole_units(is_exposed, self.groups)
             elif exposes_private_rows():
                 while is_shared.any() and exposes_private_rows():
                     # The next private row differs from the others where too few do, and nowhere else.
                     deviations = mark_deviations(measured, measured[~is_shared])
-                    counts = deviations[~is_shared].sum(axis=0)
+                    counts = count_units(deviations[~is_shared], self._get_groups(~is_shared))
                     gains = deviations[:, (counts > 0) & (counts < self.min_count)].sum(axis=1)
                     costs = (self.min_count - 1) * deviations[:, counts == 0].sum(axis=1) - gains
-                    is_shared[np.lexsort((order, costs, gains == 0, ~is_shared))[0]] = False
+                    row = np.lexsort((order, costs, gains == 0, ~is_shared))[0]
+                    is_shared &= ~mark_whole_units(np.arange(len(order)) == row, self.groups)
             elif find_rare_columns(self.targets[cells[0]], self._get_groups(cells[0]), self.min_count).any():
                 return replace(self, is_shared=is_shared, has_rare_target=True)
             elif self.find_exposed(cells[0]).any():

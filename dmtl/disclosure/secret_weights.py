@@ -1,10 +1,15 @@
-"""Give rows secret weights, so that the summaries of classes and counts do not determine them."""
+"""Give rows or groups secret weights, where several exact sums with different weights would determine them.
+
+The weights follow from the rows themselves, so nobody else can compute them, and a repeated run has the same ones.
+"""
 
 from __future__ import annotations
 
 from hashlib import sha256
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Vec
@@ -18,6 +23,11 @@ def blur_weights(rows: Observations, model: Vec) -> Observations:
 
     Exact sums at many models are more equations than a small task has cells, and Newton's method solves them.
     """
-    secret = np.concatenate((rows.x.ravel(), rows.y, model)).round(6) + 0.0  # Adding 0 makes -0 and 0 the same.
+    return rows._replace(weights=rows.weights * draw_secret_factors(len(rows.y), rows.x, rows.y, model))
+
+
+def draw_secret_factors(count: int, *secrets: NDArray[Any]) -> Vec:
+    """Return so many random factors near 1, which differ whenever one of the ``secrets`` does."""
+    secret = np.concatenate([array.ravel() for array in secrets]).round(6) + 0.0  # Adding 0 makes -0 and 0 the same.
     rng = np.random.default_rng(int.from_bytes(sha256(secret.tobytes()).digest()))
-    return rows._replace(weights=rows.weights * rng.uniform(1 - _WEIGHT_BLUR, 1 + _WEIGHT_BLUR, len(rows.y)))
+    return rng.uniform(1 - _WEIGHT_BLUR, 1 + _WEIGHT_BLUR, count)

@@ -62,10 +62,10 @@ def test_a_gradient_and_the_means_do_not_show_the_only_death(tmp_path):
 def test_only_the_marked_row_and_two_others_are_blended():
     rng = np.random.default_rng(0)
     x, y = rng.normal(size=(30, 3)), rng.normal(size=(30, 1))
-    assert np.array_equal(blend_exposed_rows(x, y, 3, rng), x)
+    assert np.array_equal(blend_exposed_rows(x, y, 3, rng).x, x)
     levels = np.eye(3)[np.append(2, np.arange(29) % 2)][:, :2]  # The level of row 0 has no feature.
     x = np.hstack((x, levels))
-    blended = blend_exposed_rows(x, y, 3, rng)
+    blended = blend_exposed_rows(x, y, 3, rng).x
     changed = np.flatnonzero((blended != x).any(axis=1))
     assert (changed[0], len(changed)) == (0, 3)
     assert np.allclose(blended[changed], x[changed].mean(axis=0))
@@ -128,7 +128,7 @@ def test_blended_rows_keep_a_linear_relation(tmp_path):
 def test_blending_leaves_a_constant_column_constant():
     rng = np.random.default_rng(0)
     x = np.column_stack((rng.normal(size=30), np.arange(30) < 1, np.full(30, 0.1)))
-    assert (blend_exposed_rows(x, rng.normal(size=(30, 1)), 3, rng)[:, 2] == 0.1).all()
+    assert (blend_exposed_rows(x, rng.normal(size=(30, 1)), 3, rng).x[:, 2] == 0.1).all()
 
 
 def write_sites_with_rare_levels(folder, are_related=True):

@@ -129,12 +129,12 @@ def agree_on_schema(
         ]
         text_columns = [*categorical_candidates, *(name for name in options.targets if counts[name].texts)]
         tables = _align_tables(tables, surveys[0].columns, text_columns, options, read_spread)
-        categories = agree_on_categories(sources, tables, categorical_candidates, counts, options)
+        categories = agree_on_categories(sources, tables, categorical_candidates, counts, role_options)
         for name in () if options.formula else categories:  # A formula checks the columns whose levels it encodes.
-            check_spellings(sources, tables, [name], categories[name], options)
+            check_spellings(sources, tables, [name], categories[name], role_options)
         for name in categories.keys() & labelled_columns:
             categories[name] = tuple(sorted(categories[name], key=_make_code_sort_key))
-        for name, row_count in count_rare_category_rows(sources, tables, categories, counts, options).items():
+        for name, row_count in count_rare_category_rows(sources, tables, categories, counts, role_options).items():
             notes.append(
                 f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {row_count}"
             )

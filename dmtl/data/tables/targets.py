@@ -19,6 +19,7 @@ from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import Seen, as_names, as_numbers, normalise_category
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import ReadOptions, Table, Text
+from dmtl.disclosure.exposure import Groups, count_units_by_code, name_units
 from dmtl.disclosure.gate import SharedError, TableError
 from dmtl.inputs.advice import advise
 from dmtl.inputs.cells import classify_cell, to_float_text
@@ -196,17 +197,18 @@ class _TargetReader:
             return self._as_quantities("has a few whole numbers that are taken as quantities" + advice)
         return self._as_classes(values, answers)
 
-    def _count_values(self, table: Table) -> tuple[list[Any], list[int]]:
-        """Return the sorted distinct targets of a table, and the number of rows that have each."""
+    def _count_values(self, table: Table, groups: Groups = None) -> tuple[list[Any], list[int]]:
+        """Return the sorted distinct targets of a table, and the number of rows, or of ``groups``, that have each."""
         columns = self._columns[id(table)]
+        groups = None if groups is None else np.tile(groups, len(columns))
         if self.is_text:
             column = Text.from_parts(columns)
-            counts = dict(zip(column.values, np.bincount(column.codes).tolist(), strict=True))
+            counts = dict(zip(column.values, count_units_by_code(column.codes, groups).tolist(), strict=True))
             texts = sorted(counts.keys() - {""})
             return texts, [counts[text] for text in texts]
-        numbers = np.concatenate(columns)
-        values, rows = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
-        return values.tolist(), rows.tolist()
+        values, codes = np.unique(np.concatenate(columns), return_inverse=True)
+        is_present = ~np.isnan(values)
+        return values[is_present].tolist(), count_units_by_code(codes, groups)[is_present].tolist()
 
     def _report_values(self, table: Table) -> _Values:
         """Return a table's report: its distinct targets except rare ones, or the reason why they are no classes."""
@@ -214,7 +216,7 @@ class _TargetReader:
         missing_count = sum(int(np.count_nonzero(_find_gaps(column))) for column in columns)
         if not self.is_text and any((column % 1 > 0).any() for column in columns):
             return _Values(fractions=True, gaps=missing_count)
-        values, counts = self._count_values(table)
+        values, counts = self._count_values(table, table.get_row_groups(self._how))
         if not self.is_text and len(values) > self._limit:
             return _Values(many=True, gaps=missing_count)
         frequent_values = self._sources.gate.select_frequent(values, counts)
@@ -296,9 +298,10 @@ class _TargetReader:
         )
 
     def _make_rare_class_error(self, table: _Unnamed, advice: str) -> SharedError:
+        units = name_units(self._tables[0].get_row_groups(self._how) is not None)
         return SharedError(
             f"{escape_controls(table.place)} has a value of the target {'+'.join(self._how.targets)!r} that no site "
-            f"has in {self._sources.gate.min_count} rows, so none may name it as a class. "
+            f"has in {self._sources.gate.min_count} {units}, so none may name it as a class. "
             + advice
             + advise("data.min_count", None, ", or lower {}.")
         )

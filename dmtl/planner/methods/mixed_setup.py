@@ -40,6 +40,7 @@ from dmtl.core.arrays import Vec
 from dmtl.core.errors import CompatibilityError, ConfigError, make_unknown_name_error
 from dmtl.core.likelihood import Likelihood
 from dmtl.data.sparse import get_stored_entries
+from dmtl.disclosure.exposure import name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER
 from dmtl.disclosure.private_rows import SummedRows
 from dmtl.inputs.advice import advise
@@ -134,7 +135,8 @@ def _note_private_rows(plan: Plan, design: Design) -> dict[int, SummedRows]:
     datasets = get_datasets(plan)
     summed_rows = {}
     for rank in datasets.ranks if plan.pool.min_count > 1 else ():
-        reason = f"single out fewer than min_count={plan.pool.min_count} rows; its own model learns from all rows"
+        units = name_units(plan.pool.has_groups)
+        reason = f"single out fewer than min_count={plan.pool.min_count} {units}; its own model learns from all rows"
         if rows := _find_summed_rows(plan, rank, design):
             summed_rows[rank] = rows
             if rows.has_rare_target:
@@ -171,16 +173,17 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
     rank_count = plan.topology.size
     flags = _gather_sharing_flags(plan, design)
     way_out = advise("data.min_count", 1, "; {} lifts this protection")
+    units = name_units(plan.pool.has_groups)
     rare_sites = [plan.label(rank) for rank, (*_, is_rare) in enumerate(flags) if is_rare]
     if rare_sites and (design.has_noise or plan.pool.weights is not None):
         return (
-            f"site {rare_sites[0]!r} must hide a target that under {plan.pool.min_count} rows have, and leaving it out "
-            f"would bias the effects (only classes and counts without weights can hide one{way_out})"
+            f"site {rare_sites[0]!r} must hide a target that under {plan.pool.min_count} {units} have, and leaving it "
+            f"out would bias the effects (only classes and counts without weights can hide one{way_out})"
         )
     withholding_count = sum(not can_share for can_share, *_ in flags)
     if withholding_count > rank_count / 2 if is_chosen_by_auto else withholding_count == rank_count:
         return (
-            f"{withholding_count} of {rank_count} sites have too few rows to share a summary of {parameters} "
+            f"{withholding_count} of {rank_count} sites have too few {units} to share a summary of {parameters} "
             f"parameters (each needs {ROWS_PER_PARAMETER * design.features} without a rare value{way_out})"
         )
     return ""

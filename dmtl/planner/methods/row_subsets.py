@@ -29,9 +29,10 @@ from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mask, Vec
 from dmtl.data.pool import Dataset, RowValues
-from dmtl.data.sparse import is_sparse
+from dmtl.data.sparse import is_sparse, to_dense
 from dmtl.disclosure.count_ranges import find_count_ranges
 from dmtl.disclosure.private_rows import Labels, SummedRows
+from dmtl.disclosure.secret_weights import draw_secret_factors
 from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
 from dmtl.planner.methods.folds import assign_folds
 from dmtl.planner.methods.summed_rows import align_to_rows, choose_fold_rows, list_training_rows
@@ -58,8 +59,16 @@ def make_subsets(
             continue
         if not site.is_shared.all():
             full_subset.substitutes |= _make_tasks(plan, {rank: site.is_shared}, design)
-        for fold, rows in choose_fold_rows(plan, rank, site, folds, fold_count).items() if fold_count else ():
-            fold_subsets[fold].substitutes[rank] = _make_tasks(plan, {rank: rows}, design)[rank] if rows.any() else None
+        has_secret_weights = design.has_noise and site.has_weights_by_size
+        for fold, rows in enumerate(choose_fold_rows(plan, rank, site, folds, fold_count) if fold_count else ()):
+            if not rows.any():
+                fold_subsets[fold].substitutes[rank] = None
+            elif has_secret_weights:
+                fold_subsets[fold].substitutes[rank] = _make_task_with_secret_weights(plan, rank, rows, design)
+            elif not np.array_equal(
+                rows, align_to_rows(plan, rank, folds[list_training_rows(plan, rank)], len(rows)) != fold
+            ):
+                fold_subsets[fold].substitutes |= _make_tasks(plan, {rank: rows}, design)
     complete_subsets = [_make_complete_subset(plan, full_subset, summed_rows)] if needs_complete_rows else []
     return [full_subset, *complete_subsets, *fold_subsets]
 
@@ -70,13 +79,26 @@ def _hide_targets(plan: Plan, rank: int, is_shared: Mask, design: Design) -> Own
     labels = (data.y if data.classes else data.y > 0).astype(np.int64)
     placeholder = np.bincount(labels).argmax() if data.classes else 0
     task: Any = plan.task.build(replace(data, y=np.full_like(data.y, placeholder)))
-    return replace(make_own_tasks([task], design)[0], count_ranges=find_count_ranges(labels, plan.pool.min_count))
+    ranges = find_count_ranges(labels, plan.pool.min_count, data.stated_groups)
+    return replace(make_own_tasks([task], design)[0], count_ranges=ranges)
 
 
 def _make_tasks(plan: Plan, rows: Mapping[int, Mask], design: Design) -> dict[int, OwnTask]:
     """Return the local task of some training ``rows`` of each of these ranks."""
     tasks: list[Any] = [plan.task.build(_take_rows(plan.dataset(rank), mask, ~mask)) for rank, mask in rows.items()]
     return dict(zip(rows, make_own_tasks(tasks, design), strict=True)) if tasks else {}
+
+
+def _make_task_with_secret_weights(plan: Plan, rank: int, rows: Mask, design: Design) -> OwnTask:
+    """Return the local task of some training ``rows`` of least squares, with secret changes of their weights.
+
+    Each fold weighs the sizes of groups differently, so exact sums would single out a group of an unusual size.
+    """
+    data = _take_rows(plan.dataset(rank), rows, ~rows)
+    weights = data.weights or RowValues(*(np.ones_like(y) for y in (data.y, data.held_y, data.test_y)))
+    factors = draw_secret_factors(len(data.y), to_dense(data.x, "a summary"), data.y)
+    task: Any = plan.task.build(replace(data, weights=weights._replace(train=weights.train * factors)))
+    return make_own_tasks([task], design)[0]
 
 
 def _make_complete_subset(plan: Plan, full_subset: Subset, summed_rows: Mapping[int, SummedRows]) -> Subset:

@@ -9,6 +9,7 @@ from dmtl.algorithms.online._hedged_stream import HedgedStream
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.data.sparse import to_dense
+from dmtl.disclosure.exposure import count_all_units
 from dmtl.inputs.advice import advise
 from dmtl.planner.checked_run import Plan
 from dmtl.planner.checks.data_warnings import get_column_name
@@ -59,7 +60,9 @@ def check_stream_tasks(name: str, draft: Draft, alternative: str) -> Draft:
 
     def find_columns(rank: int) -> list[int]:
         rows = data.rows[rank][: max(CHECKED_ROWS, data.pool.min_count)]
-        return find_raw_columns(to_dense(data.pool.x[rows], "a stream")) if len(rows) >= data.pool.min_count else []
+        if count_all_units(data.pool.get_stated_groups(rows), len(rows)) < data.pool.min_count:
+            return []
+        return find_raw_columns(to_dense(data.pool.x[rows], "a stream"))
 
     own = data.own if data.local_rows_only else None
     ranks = range(len(data.rows))

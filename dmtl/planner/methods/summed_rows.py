@@ -12,6 +12,7 @@ from dmtl.core.arrays import Mask
 from dmtl.core.random import Purpose, make_rng
 from dmtl.data.sparse import to_dense
 from dmtl.data.split import is_training
+from dmtl.disclosure.exposure import code_targets
 from dmtl.disclosure.gate import Gate
 from dmtl.disclosure.private_rows import Labels, SummedRows
 from dmtl.planner.checked_run import Plan, get_datasets
@@ -40,11 +41,12 @@ def _choose(plan: Plan, rank: int, feature_count: int, needs_complete_rows: bool
         columns.append(np.nansum(raw_x[:, np.isin(pool.features, [f"{column}={text}" for text in texts])], axis=1))
     rows = SummedRows(
         np.column_stack(columns).astype(np.float64),
-        (data.y[:, None] == np.arange(pool.classes) if pool.classes else data.y[:, None]).astype(np.float64),
-        None if data.groups is None else align_to_rows(plan, rank, data.groups, size),
+        code_targets(data.y, pool.classes),
+        None if data.stated_groups is None else align_to_rows(plan, rank, data.stated_groups, size),
         pool.min_count,
         data.weights.train > 0 if data.weights else np.ones(size, np.bool_),
         None,
+        is_nested=data.groups is not None,
     )
     is_withheld = datasets.find_withheld_columns(rank)
     measured_target = rows.targets[:, :0] if pool.classes or is_withheld[-1] else rows.targets
@@ -56,8 +58,8 @@ def _choose(plan: Plan, rank: int, feature_count: int, needs_complete_rows: bool
     return summed_rows or (rows.leave_out_exposed(*arguments) if is_incomplete.any() else None)
 
 
-def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fold_count: int) -> dict[int, Mask]:
-    """Return the rows that a site summarises for each of the pool's ``folds``, unless they are those it learns from."""
+def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fold_count: int) -> list[Mask]:
+    """Return the rows that a site summarises for each of the pool's ``folds``."""
     rows = align_to_rows(plan, rank, list_training_rows(plan, rank), len(site.is_shared))
     _, first_rows, units = np.unique(plan.pool.group[rows], return_index=True, return_inverse=True)
     labels, parts = np.unique(folds[rows[first_rows]], return_inverse=True)
@@ -67,8 +69,7 @@ def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fol
     while count > 1 and (cells := site.repair_folds(parts % count, units, min_size, rng)) is None:
         count -= 1
     cell_of_row = cells[units] if count > 1 and cells is not None else 0
-    masks = (site.is_shared & ~np.isin(cell_of_row, np.flatnonzero(labels == k) % count) for k in range(fold_count))
-    return {fold: mask for fold, mask in enumerate(masks) if not np.array_equal(mask, folds[rows] != fold)}
+    return [site.is_shared & ~np.isin(cell_of_row, np.flatnonzero(labels == k) % count) for k in range(fold_count)]
 
 
 def list_training_rows(plan: Plan, rank: int) -> Labels:

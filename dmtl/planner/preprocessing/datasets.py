@@ -146,7 +146,8 @@ class Datasets(ScaledRows, HashedRows):
             return make_empty_report(data.x.shape[1])
         # With the held-out rows, the trials of --tune and the final run get dictionaries of the same size.
         rows = np.vstack((data.x, data.held_x))
-        return coarsen_report(describe_marginals(rows), len(rows), self.pool.min_count)
+        unit_count = self._count_training_units(rank) if self.pool.has_groups and self._gate.is_active else len(rows)
+        return coarsen_report(describe_marginals(rows), unit_count, self.pool.min_count)
 
     def gather_row_hashes(self) -> list[str]:
         """Return a hash of the rows of each rank. Processes that read the same data compute all hashes locally."""

@@ -17,8 +17,9 @@ from dmtl.data.scale import Statistics
 from dmtl.data.sparse import is_sparse
 from dmtl.data.split import is_training
 from dmtl.disclosure.blending import blend_exposed_rows
-from dmtl.disclosure.exposure import find_rare_columns
+from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
+from dmtl.disclosure.stream_blocks import BLOCK_FACTOR
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import get_column_name
@@ -94,7 +95,7 @@ class DisclosedRows(SplitRows):
         if pool.folds is not None:  # The sums of two runs differ by those of folds.
             row_sets += [rows[pool.folds[rows] == fold] for fold in np.unique(pool.folds[rows])]
         for summed in row_sets:
-            groups = pool.group[summed] if pool.is_nested else None
+            groups = pool.get_stated_groups(summed)
             is_rare[:-1] |= find_rare_columns(pool.x[summed], groups, pool.min_count)
             is_rare[-1:] |= find_rare_columns(pool.y[summed, None], groups, pool.min_count)
         return is_rare
@@ -105,7 +106,7 @@ class DisclosedRows(SplitRows):
         To disclose the sufficient statistics of a model, pass its ``parameter_count``. If the rank has too few
         rows, ``list_private_notes`` reports that to its site.
         """
-        if not self._gate.is_active or self._gate.can_disclose(self._count_training_rows(rank), parameter_count):
+        if not self._gate.is_active or self._gate.can_disclose(self._count_training_units(rank), parameter_count):
             return True
         self._withheld[rank] = max(parameter_count, self._withheld.get(rank, 0))
         return False
@@ -123,8 +124,8 @@ class DisclosedRows(SplitRows):
         """Raise CompatibilityError if a local rank would send models of fewer rows than the minimum count."""
         if self.guards_models and not (self.can_disclose(rank) or self.config.force):
             raise CompatibilityError(
-                f"{self.get_label(rank)!r} has fewer than min_count={self.pool.min_count} training rows, which its "
-                "models would show to its neighbours. Leave that site out"
+                f"{self.get_label(rank)!r} has fewer than min_count={self.pool.min_count} training {self._units}, "
+                "which its models would show to its neighbours. Leave that site out"
                 + advise("algorithm", "mixed-model", ", or give {}, with which it only listens")
                 + advise("data.min_count", 1, "; {} lifts this protection")
                 + "."
@@ -134,27 +135,37 @@ class DisclosedRows(SplitRows):
         """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
         if is_sparse(data.x) or (self.config.task or {}).get("name") not in (*LINEAR_LOSSES, "hinge"):
             return data
-        targets = data.y[:, None] == np.arange(data.classes) if data.classes else data.y[:, None]
+        targets = code_targets(data.y, data.classes)
         rng = make_rng(self.config.seed, Purpose.PARTITION, round=2)
-        x = blend_exposed_rows(data.x, targets.astype(np.float64), self.pool.min_count, rng)
-        notes = self.summary_notes if self.sends_models else {}
-        if find_rare_columns(x, None, self.pool.min_count).any():
-            notes[rank] = "has too many rows with rare values to hide them, so its models can show them"
-        elif count := np.count_nonzero((x != data.x).any(axis=1)):
-            notes[rank] = (
-                f"enters {count} of its rows into the rounds with features averaged over min_count="
-                f"{self.pool.min_count} rows or more, lest its messages show a row with a rare class or value"
-            )
+        x, cells, is_left_out = blend_exposed_rows(data.x, targets, self.pool.min_count, rng, data.stated_groups)
+        is_blended = (cells >= 0) & (x != data.x)[:, ~is_left_out].any(axis=1)
+        if self.sends_models and (is_blended.any() or is_left_out.any()):
+            self.summary_notes[rank] = self._describe_blending(int(is_blended.sum()), is_left_out)
         if (self.config.task or {}).get("name") != "least-squares" or data.classes or self.config.stream:
             return replace(data, x=x)
         # With its own target a blended row would look like noise. The mean target leaves the gradient as it is.
         # A stream keeps its targets, because it is scored on these rows.
-        y, is_blended = data.y.astype(np.float64), (x != data.x).any(axis=1)
-        cells = np.unique(x[is_blended], axis=0, return_inverse=True)[1].ravel()
+        y = data.y.astype(np.float64)
+        cells = np.unique(cells[is_blended], return_inverse=True)[1]
         # Equal rows have no residual, so they would pass for a lack of noise where few others have one.
         if len(y) - (features(x[:1]) if features else x).shape[1] > 2 * (len(cells) - len({*cells})):
             y[is_blended] = (np.bincount(cells, y[is_blended]) / np.bincount(cells))[cells]
         return replace(data, x=x, y=y)
+
+    def _describe_blending(self, row_count: int, is_left_out: Mask) -> str:
+        """Return the note for a site that blends so many rows, and leaves out these features."""
+        changes = []
+        if is_left_out.any():
+            names = {get_column_name(self.pool, int(feature)) for feature in np.flatnonzero(is_left_out)}
+            changes.append(
+                f"leaves {is_left_out.sum()} of its features, from {quote_names(sorted(names))}, out of the rounds"
+            )
+        if row_count:
+            changes.append(
+                f"enters {row_count} of its rows into the rounds with features averaged over min_count="
+                f"{self.pool.min_count} {self._units} or more"
+            )
+        return " and ".join(changes) + ", lest its messages show a row with a rare class or value"
 
     def list_private_notes(self, ranks: Sequence[int]) -> list[str]:
         """Return the notes that are shown only at the sites of these local ranks."""
@@ -168,17 +179,23 @@ class DisclosedRows(SplitRows):
                 if names:
                     notes.append(
                         f"{self.get_label(rank)!r} sends no mean or variance of {quote_names(sorted({*names}))}, "
-                        f"where fewer than min_count={self.pool.min_count} training rows stand out from the rest"
+                        f"where fewer than min_count={self.pool.min_count} training {self._units} stand out from the "
+                        "rest"
                     )
             if rank in self.summary_notes:
                 notes.append(f"{self.get_label(rank)!r} {self.summary_notes[rank]}")
-            if not self.can_disclose(rank):
-                requirement = (
-                    f"min_count={self.pool.min_count} {'groups of ' if self.pool.is_nested else ''}training rows"
+            if self.config.stream and self.guards_models:
+                notes.append(
+                    f"{self.get_label(rank)!r} sends a new model only after each block of at least "
+                    f"{BLOCK_FACTOR * self.pool.min_count} {self._units}, lest its messages show a row"
                 )
+            if not self.can_disclose(rank):
+                requirement = f"min_count={self.pool.min_count} training {self._units}"
                 effect = "adds nothing to common statistics"
             elif rank in self._withheld:
-                requirement = f"{ROWS_PER_PARAMETER} training rows for each of {self._withheld[rank]} parameters"
+                requirement = (
+                    f"{ROWS_PER_PARAMETER} training {self._units} for each of {self._withheld[rank]} parameters"
+                )
                 effect = "sends no summary"
             else:
                 continue
@@ -191,16 +208,17 @@ class DisclosedRows(SplitRows):
     def _gate(self) -> Gate:
         return Gate(self.pool.min_count)
 
-    def _count_training_rows(self, rank: int) -> int:
-        """Return the number of a rank's training rows with positive weight, or 0 if too few groups hold them."""
+    @property
+    def _units(self) -> str:
+        return name_units(self.pool.has_groups)
+
+    def _count_training_units(self, rank: int) -> int:
+        """Return the number of a rank's training rows with positive weight, or of their groups if these are stated."""
         is_training_row = is_training(self.parts(rank))
         if self.pool.weights is not None:
             is_training_row &= self.pool.weights[self.rows[rank]] > 0
-        if self.pool.is_nested and not self._gate.can_disclose(
-            len(np.unique(self.pool.group[self.rows[rank]][is_training_row]))
-        ):
-            return 0  # The rows of one or two patients would describe those patients.
-        return int(is_training_row.sum())
+        rows = self.rows[rank][is_training_row]
+        return count_all_units(self.pool.get_stated_groups(rows), len(rows))
 
     def is_attacker(self, rank: int) -> bool:
         """Return whether a rank has an attack."""

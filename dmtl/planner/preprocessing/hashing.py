@@ -10,6 +10,7 @@ import numpy as np
 
 from dmtl.data.sparse import get_storage_arrays
 from dmtl.data.split import number_groups
+from dmtl.disclosure.exposure import count_all_units
 from dmtl.planner.common.caches import cache_on_instance
 from dmtl.planner.common.rough import hash_distributed_rows, hash_rows_roughly
 from dmtl.planner.preprocessing.disclosure import DisclosedRows
@@ -45,6 +46,7 @@ class HashedRows(DisclosedRows):
             for array in (*get_storage_arrays(features), *[column[start:end] for column in columns]):
                 digest.update(np.ascontiguousarray(array).data)
             # A few rows could be guessed from their hash.
-            is_disclosed = self._gate.can_disclose(end - start) and not self._is_private
+            unit_count = count_all_units(pool.get_stated_groups(rows[start:end]), end - start)
+            is_disclosed = self._gate.can_disclose(unit_count) and not self._is_private
             digests.append(digest.hexdigest() if is_disclosed else f"{end - start} rows")
         return digests

@@ -24,6 +24,7 @@ from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import get_stored_entries, is_sparse, to_dense
 from dmtl.data.split import choose_tasks, explain_tasks, parse_tasks, reorder_tasks
 from dmtl.data.synthetic import Synthetic
+from dmtl.disclosure.exposure import count_all_units
 from dmtl.inputs.text import quote_names
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph, Links, to_links
@@ -396,7 +397,7 @@ def _warn_of_unlearnt_classes(pool: Pool, rows: list[NDArray[np.int64]], own_ran
         return []
 
     def list_classes(rank: int) -> tuple[list[int], list[int]]:
-        if len(rows[rank]) < pool.min_count:
+        if count_all_units(pool.get_stated_groups(rows[rank]), len(rows[rank])) < pool.min_count:
             return [], []
         y = pool.y[rows[rank]].astype(np.int64)
         is_test_row = is_test[rows[rank]]

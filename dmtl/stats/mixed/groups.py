@@ -28,6 +28,7 @@ import numpy as np
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.disclosure.secret_weights import draw_secret_factors
 from dmtl.stats.mixed.population import Estimate
 from dmtl.stats.mixed.summary import TOLERANCE, Tasks
 from dmtl.stats.mixed.variances import UNDETERMINED
@@ -58,10 +59,16 @@ class GroupedRows(NamedTuple):
         centred_columns = columns - means[groups]
         return cls((centred_columns.T * rows.weights) @ centred_columns, means, sizes, len(rows.y))
 
-    def summarise(self, ratio: float | None = None) -> Summary:
-        """Return the summary for a ``ratio`` rho; by default a group varies as much as an average row."""
+    def summarise(self, ratio: float | None = None, hides_groups: bool = False) -> Summary:
+        """Return the summary for a ``ratio`` rho; by default a group varies as much as an average row.
+
+        Exact sums for several ratios determine the sums over the groups of each size. So with ``hides_groups``, groups
+        of unequal size get secret weights.
+        """
         ratio = self.rows / float(self.sizes.sum()) if ratio is None else ratio
         precisions = self.sizes / (1 + ratio * self.sizes)
+        if hides_groups and np.ptp(self.sizes):
+            precisions *= draw_secret_factors(len(precisions), self.means, np.array(ratio))
         products = self.within + (self.means.T * precisions) @ self.means
         derivative = (self.means.T * precisions**2) @ self.means
         sums = pack_sums(np.array([ratio, *(np.sum(precisions**power) for power in (1, 2, 3))]), derivative)

@@ -76,7 +76,7 @@ class OwnTask:
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""
         if self.grouped_rows:
-            return self.grouped_rows.summarise(prior.dispersion)
+            return self.grouped_rows.summarise(prior.dispersion, self.design.hides_rows)
         task = self.replace_dispersion(prior.dispersion)
         return task._summarise_near_model(model, prior.mean, prior.between + prior.uncertainty, prior)
 
@@ -158,7 +158,7 @@ def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[O
 
 def _make_grouped_tasks(grouped_rows: Sequence[GroupedRows], ratio: float | None, design: Design) -> list[OwnTask]:
     """Return an ``OwnTask`` for each task with groups of rows, whose variance is ``ratio`` times that of the noise."""
-    tasks = make_tasks_from_sums([rows.summarise(ratio) for rows in grouped_rows], design)
+    tasks = make_tasks_from_sums([rows.summarise(ratio, design.hides_rows) for rows in grouped_rows], design)
     return [replace(task, grouped_rows=rows) for task, rows in zip(tasks, grouped_rows, strict=True)]
 
 

@@ -1,0 +1,83 @@
+"""Divide a stream into blocks, each of which is large enough to hide its rows.
+
+Theory of operation
+-------------------
+Two messages of an online method differ by a weighted sum of the rows that it has learnt in between. So the model that a
+site sends learns only whole blocks. The weights are the residuals, and three things would still show a row:
+
+* One residual can outweigh the others. Among 9 normal residuals, one has over 90 % of the squares in 1 of 3,000 blocks,
+  and among 3 in 1 of 7. So a block has three times the minimum count of units.
+* A rare class or count has the largest residual by far. Such a row waits until enough rows of its kind have come.
+* In a column with few values, such as 0 and 1, the sum is that of a subset of the weights. With more such columns than
+  rows, the subsets can be found. So a block has more units than such columns.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.types import Mask, Mat
+from dmtl.disclosure.exposure import Groups, count_all_units, find_rare_cells
+
+BLOCK_FACTOR = 3
+"""A block has at least this multiple of the minimum count of units."""
+_CHECK_GROWTH = 50
+"""Waiting rows are examined again when their number has grown by one in so many, which bounds the total time."""
+
+
+class Blocks(NamedTuple):
+    """The b blocks of a whole stream."""
+
+    order: NDArray[np.int64]
+    """The rows of the blocks, one block after the other. The rows that are still waiting at the end are in none."""
+    ends: NDArray[np.int64]
+    """(b,) The position in ``order`` at which each block ends."""
+    rounds: NDArray[np.int64]
+    """(b,) The round that completes each block."""
+
+
+def find_block(x: Any, targets: Mat, groups: Groups, min_count: int) -> tuple[Mask, int]:
+    """Return the waiting rows (m,) that would form a block, and the number of units that it still lacks, or 0.
+
+    ``x`` (m, p) is dense or sparse, and ``targets`` (m, c) are the target or the indicators of the classes.
+    """
+    is_ready: Mask = ~find_rare_cells(targets, groups, min_count).any(axis=1)
+    unit_count = count_all_units(None if groups is None else groups[is_ready], int(is_ready.sum()))
+    if unit_count < BLOCK_FACTOR * min_count:
+        return is_ready, max(BLOCK_FACTOR * min_count - count_all_units(groups, len(targets)), 1)
+    return is_ready, max(_count_discrete_columns(x[is_ready], unit_count) + 1 - unit_count, 0)
+
+
+def _count_discrete_columns(x: Any, unit_count: int) -> int:
+    """Return the number of columns that vary, with at most one value for two units, or of sparse ones that occur."""
+    if not isinstance(x, np.ndarray):
+        return len(np.unique(x.indices))
+    value_counts = 1 + np.count_nonzero(np.diff(np.sort(x, axis=0), axis=0), axis=0)
+    return int(np.count_nonzero((value_counts > 1) & (2 * value_counts <= unit_count)))
+
+
+def divide_into_blocks(x: Any, targets: Mat, groups: Groups, min_count: int, rows_per_round: int) -> Blocks:
+    """Return the blocks of a stream that brings so many rows in each round. No block depends on later rows."""
+    blocks = []
+    rounds = []
+    waiting = np.zeros(0, np.int64)
+    arrived = 0
+    pause = 1
+    while arrived < len(targets):
+        round = (min(arrived + pause, len(targets)) - 1) // rows_per_round
+        end = min((round + 1) * rows_per_round, len(targets))
+        waiting = np.append(waiting, np.arange(arrived, end))
+        arrived = end
+        is_ready, lack = find_block(
+            x[waiting], targets[waiting], None if groups is None else groups[waiting], min_count
+        )
+        if not lack:
+            blocks.append(waiting[is_ready])
+            rounds.append(round)
+            waiting = waiting[~is_ready]
+        pause = max(lack, len(waiting) // _CHECK_GROWTH, 1)
+    ends = np.cumsum([*map(len, blocks)], dtype=np.int64)
+    return Blocks(np.concatenate([waiting[:0], *blocks]), ends, np.array(rounds, np.int64))
