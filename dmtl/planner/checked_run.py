@@ -386,6 +386,10 @@ class Plan:
         final._data.check_row_count(rank)
         add_tuning = partial(self._add_tuning, rank) if self.config.tune else None
         node = final._factory.node(rank, task, final._tasks.is_stochastic(task), add_tuning)
+        if self.config.stream and final._data.guards_models:
+            from dmtl.planner.building.stream_blocks import send_whole_blocks  # Other runs need not load it.
+
+            node.algorithm = send_whole_blocks(cast(Any, node.algorithm), rank, final._tasks, self.info.topology)
         if not (self.config.tune or self.byzantine or self.setup):
             # Nothing else needs the task, and a caller may create one node at a time to save memory.
             self._cache.tasks.pop(rank, None)

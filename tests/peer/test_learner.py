@@ -42,7 +42,9 @@ def learn(lengths, classes=0, **settings):
     [(0, {}), (2, {}), (3, {}), (0, {"screen": "average"}), (0, {"byzantine": [4], "attack": "sign-flip"})],
     ids=str,
 )
-def test_sensors_of_different_lengths_have_the_errors_of_a_streamed_run(classes, settings):
+def test_sensors_of_different_lengths_have_the_errors_of_a_streamed_run(classes, settings, monkeypatch):
+    """The run has no minimum count, so here each row is a block."""
+    monkeypatch.setattr("dmtl.peer._learner.find_block", lambda x, *_: (np.ones(len(x), np.bool_), 0))
     lengths = [12, 4, 9, 12, 12]
     tasks = [build_task(*draw_rows(rank, rows, classes), classes) for rank, rows in enumerate(lengths)]
     plan = dmtl.plan(dmtl.load({"algorithm": "auto", "stream": 1, "topology": "complete"} | settings), tasks=tasks)
@@ -72,13 +74,13 @@ def test_a_restored_learner_goes_on_with_equal_bits_and_does_not_grow(tmp_path):
         with dmtl.join(topology="complete", out=tmp_path / folder) as peer:
             learner = peer.learner(3)
             first = peer.restore(learner=learner).get("step", 0)
-            x, y = draw_rows(peer.rank, 40)
+            x, y = draw_rows(peer.rank, 41)
             for row in range(first, end):
                 learner.partial_fit(x[[row]], y[[row]])
             peer.save(learner=learner, step=end)
         return first, learner.state_dict()
 
-    starts = ("a", 32), ("a", 40), ("b", 40)
+    starts = ("a", 32), ("a", 41), ("b", 41)
     early, resumed, whole = (dmtl.spawn(lambda start=start: train(*start), 3)[0] for start in starts)
     np.testing.assert_equal(resumed, (32, whole[1]))
     assert [*map(np.shape, early[1].values())] == [*map(np.shape, whole[1].values())]

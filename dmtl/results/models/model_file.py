@@ -57,6 +57,9 @@ def extract_model(plan: Plan, node: Node, state: NodeState) -> Model | None:
 def _find_model_to_send(plan: Plan, node: Node, state: NodeState) -> Vec | None:
     """Return the model that ``--start-from`` takes in place of one that has seen rare rows, or None if it has not."""
     data = get_datasets(plan, final=True)
+    if plan.config.stream and data.guards_models:  # The final model has learnt rows that are in no whole block.
+        message = node.algorithm.send(state.model, state.view)
+        return np.array(message[0]) if np.shape(message) == (1, node.task.dim) else np.zeros(node.task.dim)
     if ends_on_true_rows(plan) and node.view.rank in data.summary_notes:
         return node.algorithm._get_iterate(state.model)
     if not (data.sends_models or data.can_disclose(node.view.rank)):
