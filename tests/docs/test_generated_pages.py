@@ -29,6 +29,11 @@ def test_the_page_of_screens_and_attacks_is_current(monkeypatch):
     assert rows["hug"].endswith("|everything|ours|")  # Its description cites the paper that it attacks.
 
 
+def test_the_table_of_default_methods_is_current():
+    page = (ROOT / "docs/experiments.md").read_text("utf-8")
+    assert page == runpy.run_path(str(ROOT / "docs/site/defaults.py"))["write_page"](), "run docs/site/defaults.py"
+
+
 def test_the_table_of_graphs_is_current():
     table = runpy.run_path(str(ROOT / "benchmarks/figures/graphs.py"))["tabulate"]()
     assert table in (ROOT / "docs/graphs.md").read_text("utf-8")

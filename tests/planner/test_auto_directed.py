@@ -92,5 +92,5 @@ def test_mpi_ranks_have_the_bits_of_the_simulator(shared_job, tmp_path):
 )
 def test_folds_that_the_mixed_model_refuses_lead_to_gossip(network, folds):
     settings = network | {"algorithm": f"auto:validation_folds={folds}", "data": "synthetic:rows=20,features=2"}
-    gossip = "empirical-bayes" if network else "laplacian"
+    gossip = "empirical-bayes" if network else "adaptive-gossip"
     assert plan(**settings).config.algorithm["name"] == ("mixed-model" if folds in (2, 100) else gossip)

@@ -40,8 +40,17 @@ from dmtl.planner.stages.network import (
 )
 from dmtl.planner.stages.own_rows import keep_own_rows
 from dmtl.planner.stages.situation import RunFacts
-from dmtl.settings.config import Config
+from dmtl.settings.config import Config, is_stated
 from dmtl.settings.specs import complete_spec, describe_as_spec, make_from_spec, make_optional
+
+_DEFAULT_REASONS = {
+    "task": "this loss suits the targets.",
+    "partition": "each task of the data is a rank, and data without tasks are divided at random.",
+    "topology": "this is the default graph for these data and this number of ranks.",
+    "weights": "these are the default weights of the graph.",
+    "time_varying": "the graph has this schedule of its own.",
+}
+"""The reason for each setting that the data and the network fill in if it is unstated."""
 
 
 class _Graphs:
@@ -94,6 +103,9 @@ def prepare_data_and_network(
     shift = make_optional("shift", config.shift)
     specs = {"features": complete_spec("features", features), "shift": complete_spec("shift", shift), **data.settings}
     log = log._replace(config=network.config).set_without_record(**specs)
+    for setting, default_reason in _DEFAULT_REASONS.items():
+        if getattr(log.config, setting) and not (tasks or is_stated(log.request, setting)):
+            log = log.decide(setting, getattr(log.config, setting), default_reason)
     if config.rank_order == "auto" and data.has_moved_tasks:
         log = log.decide("rank_order", rank_order, reason, Notice.LOG)
     elif config.rank_order == "auto" and data.nodes:

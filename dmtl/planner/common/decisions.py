@@ -56,8 +56,8 @@ class DecisionLog(NamedTuple):
 
         A setting of a component is only recorded, and the caller must apply it to the component.
 
-        With ``revises`` the record replaces any earlier record of the setting. Otherwise a second record is a defect
-        of the planner, and raises RuntimeError.
+        With ``revises`` the record replaces any earlier record of the setting, which it keeps as ``revised``. Otherwise
+        a second record is a defect of the planner, and raises RuntimeError.
         """
         other_decisions = [record for record in self.decisions if record.setting != setting]
         if len(other_decisions) < len(self.decisions) and not revises:
@@ -67,6 +67,9 @@ class DecisionLog(NamedTuple):
             decision = Decision(setting, value, reason, Notice.WARNING, stated_value)
         else:
             decision = Decision(setting, value, reason, notice)
+        for earlier in self.decisions:
+            if earlier.setting == setting:
+                decision = decision._replace(revised=(*earlier.revised, earlier._replace(revised=())))
         log = self._replace(decisions=(*other_decisions, decision))
         return log.set_without_record(**{setting: value}) if setting in Config.__struct_fields__ else log
 

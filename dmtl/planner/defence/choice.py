@@ -61,10 +61,12 @@ def decide_screen(
         advice = "No other screen has a bound here."
     guarantee = confirm_guarantee(plan, guarantee)
     if parts[-1]["name"] == "average":
-        log = get_decision_log(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
+        log = get_decision_log(plan).decide(
+            "screen", plan.config.screen, "the method does not use a screen.", revises=True
+        )
     else:
         reason = add_brief(_explain_choice(parts, guarantee), "")
-        log = get_decision_log(plan).decide("screen", plan.config.screen, reason, Notice.NOTE)
+        log = get_decision_log(plan).decide("screen", plan.config.screen, reason, Notice.NOTE, revises=True)
         if find_builtin_method(method) == "fedem" and parts[-1]["name"] == "anchored-median":
             log = log.decide("screen.name", "anchored-median", _COST_FOR_MIXTURES, Notice.NOTE)
     return _add_guarantee(apply_decisions(plan, log), guarantee, Change.OTHER, advice)

@@ -254,7 +254,7 @@ def _plan_directed_gossip(auto: Auto, draft: Draft) -> Plan | None:
     has_fixed_strength = bool(find_obstacle_to_learning(log.config, draft.facts))
     method = Diffusion() if has_fixed_strength else AdaptiveGossip()
     if log.config.personalise is not False and can_personalise(log.config, method, draft.facts):
-        log = log.set_without_record(personalise=True)
+        log = log.decide("personalise", True, "on a directed graph 'auto' personalises, which bounds an attack.")
     elif has_fixed_strength:
         return None
     if replace(auto, summaries=True, validation_folds=0, trust_majority=True) != Auto():
@@ -270,7 +270,6 @@ def _plan_directed_gossip(auto: Auto, draft: Draft) -> Plan | None:
         topology = draft.facts.network.topology
         has_several_sources = median_low(len(topology.sources(rank)) for rank in range(topology.size)) > 1
         screen = [{"name": "auto" if log.config.personalise and has_several_sources else "median"}]
-        log = log._replace(request=msgspec.structs.replace(log.request, screen=screen)).set_without_record(
-            screen=screen
-        )
+        log = log.decide("screen", screen, "on a directed graph 'auto' gossips behind a screen.")
+        log = log._replace(request=msgspec.structs.replace(log.request, screen=screen))
     return draft.plan_method(log, method)

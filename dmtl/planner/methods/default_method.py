@@ -1,7 +1,7 @@
 """Choose the method of a run that names none, or only a kind of update: ``gossip`` or ``primal-dual``.
 
-The choice follows the reading of the rows, because it depends on them. It replaces the method and the screen in the
-request, so that every later stage, and the stored run, sees an ordinary method.
+``method_table`` has the rules. The choice follows the reading of the rows, because it depends on them. It replaces the
+method and the screen in the request, so that every later stage, and the stored run, sees an ordinary method.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from dmtl.planner.choices.strength import find_obstacle_to_learning
 from dmtl.planner.common.decisions import has_auto_screen
 from dmtl.planner.common.termination import is_gap_criterion
 from dmtl.planner.draft import Draft
+from dmtl.planner.methods.method_table import Situation, choose_row
 from dmtl.settings.config import NEURAL_LOSSES, is_stated
 from dmtl.settings.registry import UNSTATED
 from dmtl.settings.settings import read_spec
@@ -31,103 +32,106 @@ from dmtl.tasks.rows import NetworkTask
 _AUTO = {"name": "auto", "summaries": False}
 _SELF_DEFENDED_METHODS = ("auto", "empirical-bayes", "resilient-mtl")
 _DUAL_LOSSES = ("least-squares", "logistic", "hinge")
-_SAME_ROWS = "the tasks have the same rows"
 _FALLING_STEP = "0.1/sqrt(t)"
 """The step size where no curvature of the loss is known."""
 _STREAM_STEP = 0.003
 """The step size of a neural network on a stream, which has no rows for trials."""
 
 
-def settle_method(draft: Draft) -> tuple[Draft, str]:
+def settle_method(draft: Draft, has_small_budget: bool = False) -> tuple[Draft, str]:
     """Return the draft with the chosen method and its screen as the request, and the reason. It is collective."""
-    spec, reason = choose_method(draft)
+    spec, reason = choose_method(draft, has_small_budget)
     log = draft.settings
     changes: dict[str, Any] = {"algorithm": spec}
     needs_screen = spec["name"] not in _SELF_DEFENDED_METHODS and not is_gap_criterion(log.config.stop)
     if needs_screen and not is_stated(log.request, "screen"):
         changes["screen"] = [{"name": "auto"}]
-    log = log._replace(request=replace(log.request, **changes)).set_without_record(**changes)
+    if "screen" in changes:
+        log = log.decide("screen", changes["screen"], "dmtl defends a method that it chooses.")
+    log = log._replace(request=replace(log.request, **changes)).set_without_record(algorithm=spec)
     facts = draft.facts._replace(
         requested_method=make_from_spec("algorithm", spec), hides_attackers=has_auto_screen(log.request)
     )
     return draft._replace(settings=log, facts=facts), reason
 
 
-def choose_method(draft: Draft) -> tuple[Spec, str]:
-    """Return the method of a run that leaves it to dmtl, and a clause with the reason."""
+def choose_method(draft: Draft, has_small_budget: bool) -> tuple[Spec, str]:
+    """Return the method of a run that leaves it to dmtl, and a clause with the reason. The call is collective."""
+    config = draft.config
+    loss = (config.task or {}).get("name")
+    task = None if loss in (*NEURAL_LOSSES, *PERSONALISABLE_LOSSES) else _build_first_task(draft)
+    situation = describe_situation(draft, task, has_small_budget)
+    row = choose_row(situation)
+    return _add_settings(row.method, situation, config.algorithm, task), row.reason
+
+
+def _add_settings(name: str, situation: Situation, stated: Spec, task: Task | None) -> Spec:
+    """Return the spec of a chosen method, with the ``stated`` settings and those without which it could not run."""
+    if name == "empirical-bayes" and situation.is_wide:
+        return dict(_AUTO)  # It seals the records.
+    if name == "auto":
+        return _AUTO | ({"step_size": _STREAM_STEP} if situation.is_stream and situation.is_nonlinear else {})
+    has_curvature = not situation.is_stream and (task is None or isinstance(task, Smooth))
+    needs_step = name in ("diffusion", "laplacian") and not has_curvature and "" not in stated
+    return {**({"step_size": _FALLING_STEP} if needs_step else {}), **stated, "name": name}
+
+
+def describe_situation(draft: Draft, task: Task | None, has_small_budget: bool) -> Situation:
+    """Return the facts that choose the method. ``task`` is the first task, unless the name of the loss says enough."""
     config = draft.config
     facts = draft.facts
     word = config.algorithm["name"]
     loss = (config.task or {}).get("name")
-    task = None if loss in (*NEURAL_LOSSES, *PERSONALISABLE_LOSSES) else _build_first_task(draft)
     has_likelihood = loss in PERSONALISABLE_LOSSES or (
         task is not None and all(isinstance(other, Likelihood) for other in facts.tasks or [task])
     )
-    needs_step = config.stream or (task is not None and not isinstance(task, Smooth))
-    step = {"step_size": _FALLING_STEP} if needs_step and "" not in config.algorithm else {}
-    common_method = {**step, **config.algorithm, "name": "diffusion"}
     features = task.dim // max(task.intercepts, 1) - 1 if isinstance(task, Likelihood) else facts.features
-    parameters = (
-        task.dim if task is not None else (features + 1) * (facts.data.pool.classes if loss == "softmax" else 1)
-    )
+    outputs = facts.data.pool.classes if loss == "softmax" else 1
+    parameters = (features + 1) * outputs if task is None else task.dim
     is_dealt_evenly = not facts.tasks_differ and facts.network.topology.size > 1
-    is_common = config.test_set == "common" or (is_dealt_evenly and not config.stream)
     allows_seals = not (config.compressor or "@any" in config.join)
     can_seal = allows_seals and facts.data.longest <= MAX_FEATURES
-    is_directed = facts.network.topology.directed
     has_own_grid = config.tune not in ("", "auto")  # A run that learns its strength would leave it untried.
-    can_learn_strength = not (config.start_from or has_own_grid or find_obstacle_to_learning(config, facts))
-    is_classifier = loss in ("logistic", "softmax")
-
-    if len(config.algorithm) > 1:
-        method = {**config.algorithm, "name": "pdmm"} if word == "primal-dual" else common_method
-        return method, "the given settings are its own"
-    if is_gap_criterion(config.stop) and word != "gossip":
-        is_dual = loss in _DUAL_LOSSES and not is_sparse(facts.data.pool.x)
-        return {"name": "mocha" if is_dual else "joint-sparse"}, "--stop gap needs an undefended certificate"
-    if word == "primal-dual":
-        if loss == "hinge":
-            return {"name": "mocha"}, "it works on the dual of this loss"
-        needs_models = config.tune or config.personalise or config.start_from
-        if needs_models or not (has_likelihood and (features <= MAX_FEATURES or can_seal)):
-            return {"name": "pdmm"}, "'empirical-bayes' does not take these tasks or options"
-        if is_common and not (config.asynchronous or facts.network.conditions.link.age):
-            return {"name": "pdmm"}, "one common model is the aim"
-        reason = "'pdmm' takes no late messages" if is_common else "the tasks may differ"
-        return _AUTO if features > MAX_FEATURES else {"name": "empirical-bayes"}, reason
-    is_large = is_classifier and parameters > MAX_MIXED_PARAMETERS and facts.data.longest * parameters > LARGE_WORK
-    if is_common and is_large and can_learn_strength and not (config.test_set == "common" or is_directed):
-        return {"name": "adaptive-gossip"}, "on so many rows, gradient steps lose to learning alone"
-    if is_common or config.private:
-        return common_method, "one common model is the aim" if is_common else "only some layers are shared"
     # 'median-pull' takes short steps of a fixed length. They suit standardised rows, but not every task object.
     is_nonlinear_on_rows = not (has_likelihood or facts.tasks or isinstance(task, LinearTask))
-    if is_nonlinear_on_rows or isinstance(task, NetworkTask) or (task is not None and len(task.layers) > 1):
-        return _AUTO | ({"step_size": _STREAM_STEP} if config.stream else {}), "the loss has no likelihood"
-    if config.stream:
-        from dmtl.planner.methods.streams import find_obstacle_to_filters  # Other runs need not load it.
+    has_layers = isinstance(task, NetworkTask) or (task is not None and len(task.layers) > 1)
+    return Situation(
+        word=word,
+        has_settings=len(config.algorithm) > 1,
+        needs_gap=is_gap_criterion(config.stop) and word != "gossip",
+        asks_for_gossip=bool(word == "gossip" or is_stated(config, "screen") or config.tune or config.personalise),
+        needs_models=bool(config.tune or config.personalise or config.start_from),
+        continues=bool(config.start_from),
+        has_private_layers=bool(config.private),
+        has_small_budget=has_small_budget,
+        is_common=config.test_set == "common" or (is_dealt_evenly and not config.stream),
+        has_common_test_set=config.test_set == "common",
+        has_same_rows=bool(config.shared_rows),
+        is_stream=bool(config.stream),
+        is_directed=facts.network.topology.directed,
+        has_late_messages=bool(config.asynchronous or facts.network.conditions.link.age),
+        has_likelihood=has_likelihood,
+        has_dual=loss in _DUAL_LOSSES and not is_sparse(facts.data.pool.x),
+        is_hinge=loss == "hinge",
+        is_classifier=loss in ("logistic", "softmax"),
+        is_nonlinear=is_nonlinear_on_rows or has_layers,
+        is_large=parameters > MAX_MIXED_PARAMETERS,
+        has_many_rows=facts.data.longest * parameters > LARGE_WORK,
+        is_wide=features > MAX_FEATURES,
+        allows_seals=allows_seals,
+        fits_bayes=has_likelihood and (features <= MAX_FEATURES or can_seal),
+        can_learn_strength=not (config.start_from or has_own_grid or find_obstacle_to_learning(config, facts)),
+        can_filter=_can_filter(draft),
+    )
 
-        can_filter = not (config.start_from or find_obstacle_to_filters(config, facts))
-        return _AUTO if can_filter else {"name": "resilient-mtl"}, "the rows are a stream"
-    if is_directed and has_likelihood and not config.start_from:
-        return _AUTO, "the graph is directed"
-    reasons_to_gossip = {
-        "the tasks may differ": word == "gossip",
-        "a screen, --tune or --personalise was given": is_stated(config, "screen") or config.tune or config.personalise,
-        "it continues the models of --start-from": config.start_from,
-        "the loss has no likelihood": not has_likelihood,
-        _SAME_ROWS: config.shared_rows,
-    }
-    reason = next((clause for clause, is_present in reasons_to_gossip.items() if is_present), "")
-    if reason == _SAME_ROWS and is_classifier and allows_seals and features <= MAX_FEATURES:
-        return {"name": "empirical-bayes"}, reason  # It seals its records, whereas gossip learns the common noise.
-    if can_learn_strength and (reason or parameters > MAX_MIXED_PARAMETERS):
-        return {"name": "adaptive-gossip"}, reason or "the models are large"
-    if not reason and features <= MAX_FEATURES:
-        return {"name": "empirical-bayes"}, "the tasks may differ"
-    if not reason and can_seal:
-        return _AUTO, "the tasks have too many features to gossip"
-    return common_method if is_directed else {"name": "laplacian", **step}, reason or "the models are large"
+
+def _can_filter(draft: Draft) -> bool:
+    """Return whether the run has a stream that 'hedged-stream' takes."""
+    if not draft.config.stream or draft.config.start_from:
+        return False
+    from dmtl.planner.methods.streams import find_obstacle_to_filters  # Other runs need not load it.
+
+    return not find_obstacle_to_filters(draft.config, draft.facts)
 
 
 def _build_first_task(draft: Draft) -> Task:

@@ -7,6 +7,7 @@ import msgspec
 import numpy as np
 import pytest
 
+import dmtl
 from dmtl import Config, plan
 from dmtl.algorithms import Laplacian
 from dmtl.cli.check import build_check_sections
@@ -49,7 +50,8 @@ def test_a_setting_is_decided_again_only_by_a_call_that_says_so():
         settings.record([Decision("rounds", 10, "the same value.")])
     revised = settings.decide("rounds", 20, "second.", revises=True)
     assert revised.config.rounds == 20
-    assert revised.decisions == (Decision("eval_every", 5, "other."), Decision("rounds", 20, "second."))
+    second = Decision("rounds", 20, "second.", revised=(Decision("rounds", 10, "first."),))
+    assert revised.decisions == (Decision("eval_every", 5, "other."), second)
 
 
 @dataclass(frozen=True)
@@ -213,3 +215,29 @@ def test_a_model_with_privacy_noise_holds_no_largest_count(tmp_path, method, is_
     run = make_plan(data=f"file:{tmp_path / 'rows.npz'}", task="poisson", algorithm=method)
     assert run.node(0).task.is_limited == run.config.task["limited"] == is_limited
     assert any("not limited" in warning for warning in run.warnings) != is_limited
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"algorithm": "gossip"}, {"topology": "pull"}, {"stream": 2}, {"algorithm": "trace-norm", "screen": "auto"}],
+    ids=str,
+)
+def test_every_setting_that_the_planner_changes_has_a_record(settings):
+    def summarise(value):
+        return value["name"] if isinstance(value, dict) else value
+
+    request = parse_config({"data": "synthetic:rows=20,features=3", "ranks": 6, **settings})
+    run = dmtl.plan(request)
+    changed = {
+        setting
+        for setting in request.__struct_fields__
+        if summarise(getattr(request, setting)) != summarise(getattr(run.config, setting))
+    }
+    assert changed - {"planning", "truthful_scales"} <= {decision.setting for decision in run.decisions}
+
+
+def test_a_revised_decision_stays_on_record():
+    run = dmtl.plan(parse_config({"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "pull"}))
+    (screen,) = (decision for decision in run.decisions if decision.setting == "screen")
+    assert screen.value[-1]["name"] == "anchored-median"
+    assert [earlier.value for earlier in screen.revised] == [[{"name": "auto"}]]
