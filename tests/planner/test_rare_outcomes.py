@@ -102,7 +102,9 @@ def test_the_default_fit_has_the_rate_of_all_sites(loss, tmp_path):
 
 
 def test_sites_that_show_no_event_claim_no_information_on_a_slope(tmp_path):
-    assert fit(draw_sites([1, 0, 2, 0, 1, 0, 0, 1]), tmp_path).effects.se["x"] > 1.5
+    summary = fit(draw_sites([1, 0, 2, 0, 1, 0, 0, 1]), tmp_path).summary()
+    assert [effect.estimate is None for effect in summary.effects] == [False, True]
+    assert any(note.startswith("The data do not determine x") for note in summary.notes)
 
 
 @pytest.mark.parametrize("options", [{"loss": "least-squares"}, {"loss": "logistic", "row_weights": "w"}])

@@ -22,7 +22,7 @@ from dmtl.planner.common.saved_models import Facts, Model
 from dmtl.planner.common.stored_inference import Population
 from dmtl.results.models.contrasts import Contrasts, compute_contrast_variances, group_features_by_column
 from dmtl.results.models.summary import Certified, Effect, PopulationEffect, TermTest
-from dmtl.stats.mixed.effects import UNLIMITED_DOF
+from dmtl.stats.mixed.effects import MIN_SCATTER_DOF, UNLIMITED_DOF
 
 NOT_CONVERGED_NOTE = (
     "The estimate of the variances between tasks has not converged, so they and the standard errors may be wrong. "
@@ -98,13 +98,13 @@ def _add_t_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
 def _convert_effect_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
     """Return a stored row of the effect table as an effect in the user's units.
 
-    The effect has a certified interval or the reason why there is none. If its standard error is not finite, it has
-    only its name.
+    The effect has a certified interval or the reason why there is none. If its standard error is not finite, or the
+    outcomes are separated, it has no figures.
     """
     if not isfinite(row.error):
         return PopulationEffect(name)
     if row.is_separated:
-        return PopulationEffect(name, unit * row.estimate, not_certified="the outcomes are separated")
+        return PopulationEffect(name, not_certified="the outcomes are separated")
     effect = _make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER_QUANTILE)))
     population_effect = PopulationEffect(*astuple(effect))
     certification = Certification(int(row.certification))
@@ -120,20 +120,21 @@ def _convert_effect_row(name: str, row: EffectRow, unit: float) -> PopulationEff
 
 def _list_effect_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:
     """Yield notes on effects that are undetermined, separated, confounded, moved by flagged tasks or uncertified."""
-    if undetermined_names := join_first_items([effect.name for effect in effects if effect.estimate is None], 8):
+    separated_names = [effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated]
+    undetermined_names = [effect.name for effect in effects if effect.estimate is None]
+    if undetermined_names := [name for name in undetermined_names if name not in separated_names]:
         yield (
-            f"The data do not determine {undetermined_names}: a column is constant, follows from other columns, or on "
-            "separate sites has values that are too rare to leave any of them."
+            f"The data do not determine {join_first_items(undetermined_names, 8)}: a column is constant, follows from "
+            "other columns, or on separate sites has values that are too rare to leave any of them."
         )
-    if separated_names := join_first_items(
-        [effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated], 8
-    ):
+    if separated_names:
         yield (
-            f"The outcomes seem to be separated by {separated_names}, as they are when a group has no event. "
-            f"The size of such an effect is arbitrary, and it has no interval. "
+            f"The outcomes seem to be separated by {join_first_items(separated_names, 8)}, as they are when a group "
+            "has no event. The size of such an effect is arbitrary, so it has no estimate. "
             "Merge rare levels, or leave the column out."
         )
-    for effect, row in zip(effects, rows, strict=False):
+    estimated_rows = [pair for pair in zip(effects, rows, strict=False) if pair[0].estimate is not None]
+    for effect, row in estimated_rows:
         if isfinite(row.within):
             yield (
                 f"The effect of {effect.name} is {unit * row.within:.3g} within tasks and {unit * row.between:.3g} "
@@ -141,7 +142,7 @@ def _list_effect_notes(effects: Sequence[PopulationEffect], rows: Sequence[Effec
             )
     if shift_clauses := [
         f"{effect.name} would be {unit * row.with_all_tasks:.3g} in place of {unit * row.estimate:.3g}"
-        for effect, row in zip(effects, rows, strict=False)
+        for effect, row in estimated_rows
         if isfinite(row.with_all_tasks)
     ]:
         yield f"The effects leave out the tasks that do not fit. With all tasks, {join_first_items(shift_clauses, 8)}."
@@ -242,14 +243,14 @@ def _list_conditions(schema: Schema, term_index: int) -> tuple[str, ...]:
 def _test_term(name: str, effects: Sequence[PopulationEffect], matrix: Mat, population: Population) -> TermTest:
     """Return the F test that all these ``effects`` are zero. ``matrix`` has their contrasts as its rows.
 
-    With too few degrees of freedom, the result has only its name and the number of effects.
+    If an effect has no standard error, the result has only its name and the number of effects.
     """
     count = len(effects)
     dof = min(effect.dof or 0.0 for effect in effects)
     # A covariance that is estimated from the scatter of the tasks is Wishart distributed, so the statistic is
-    # Hotelling's.
-    denominator_dof = dof - (count - 1) * population.is_sandwich
-    if min(dof, denominator_dof) <= 0:
+    # Hotelling's. A part of it comes from the model, so it keeps its full rank however few the tasks are.
+    denominator_dof = max(dof - (count - 1) * population.is_sandwich, min(dof, MIN_SCATTER_DOF))
+    if dof <= 0:
         return TermTest(name, count)
     errors = np.array([effect.se for effect in effects])
     z_scores = np.array([effect.estimate for effect in effects]) / errors

@@ -301,7 +301,11 @@ def _add_population(
     for index, task in enumerate(tasks):
         if task.name in task_effects:
             level = task_levels[task.name][0] if has_one_score else None
-            tasks[index] = replace(task, effects=task_effects[task.name], level=level)
+            own_effects = tuple(
+                Effect(own.name) if effect.estimate is None else own
+                for effect, own in zip(effects, task_effects[task.name], strict=True)
+            )
+            tasks[index] = replace(task, effects=own_effects, level=level)
     return replace(
         summary,
         effects=effects,

@@ -154,6 +154,7 @@ class _Search:
     def __init__(self, regression: Regression, distrust: Vec) -> None:
         self._grams = regression.x.mT @ regression.x
         self._scores = regression.scores
+        self._shared_root = regression.shared_root
         self._weights = regression.weights
         self._suspicions = np.trace(self._grams, axis1=1, axis2=2) / self._weights, distrust
 
@@ -219,7 +220,9 @@ class _Search:
         parts = weights * information
         model_variances = parts.sum(axis=2) + screen.TINY
         hidden_variances = np.vecdot(weights, hidden_parts)
-        errors = np.sqrt(np.vecdot(shares[:, None, :], influence**2) + hidden_variances + screen.TINY)
+        shared_variances = np.square(directions @ self._shared_root).sum(axis=2)  # No choice of tasks lowers them.
+        observed_variances = np.vecdot(shares[:, None, :], influence**2)
+        errors = np.sqrt(observed_variances + hidden_variances + shared_variances + screen.TINY)
         concentrations = np.square(parts / model_variances[:, :, None]).sum(axis=2)
         remaining_dof = np.maximum(model_dof * shares.mean(axis=1, keepdims=True), 1.0)
         quantiles = _find_quantiles(combine_dof(concentrations, hidden_variances / model_variances, remaining_dof))

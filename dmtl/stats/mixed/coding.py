@@ -40,7 +40,10 @@ class Coding(NamedTuple):
         matrix = np.vstack(((origin - self.means) / self.deviations, slopes[origin == 0]))
         return np.column_stack((matrix, np.arange(len(matrix)) == 0)) if has_intercept else matrix
 
+    def find_indicator_features(self) -> Mask:
+        """Return whether each feature has the mean and the variance of a column of zeros and ones."""
+        return np.isclose(np.square(self.deviations), [m * (1 - m) for m in self.means], rtol=0.5, atol=0.0)
+
     def find_indicators(self) -> Mask:
-        """Return whether each effect is the first, or that of a column with the mean and variance of zeros and ones."""
-        is_indicator = np.isclose(np.square(self.deviations), [m * (1 - m) for m in self.means], rtol=0.5, atol=0.0)
-        return np.append(True, np.delete(is_indicator, [level[0] for level in self.levels]))
+        """Return whether each effect is the first, or that of an indicator."""
+        return np.append(True, np.delete(self.find_indicator_features(), [level[0] for level in self.levels]))

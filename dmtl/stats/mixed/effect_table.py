@@ -20,6 +20,7 @@ from dmtl.stats.mixed.findings import Findings
 from dmtl.stats.mixed.flags import FALSE_ALARM_RATE
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 from dmtl.stats.mixed.summary import Design
+from dmtl.stats.mixed.variances import UNDETERMINED
 
 MAX_CERTIFIED_PARAMETERS = 64
 """With more parameters the certified intervals, whose cost grows with the third power, would take longer than the fit.
@@ -37,6 +38,8 @@ That is about the step of an indicator.
 """
 MIN_SCATTERING_TASKS, ABSURD_SIZE, SCARCE_EVENTS = 8, 5.0, 2.0
 """The scores of fewer tasks agree by chance, so an effect must also exceed this size, or rest on fewer events."""
+MAX_EVENT_VARIANCE = 5.0
+"""The most variance of a log odds or log rate that rests on any event. One event and one other row give about 2."""
 
 
 def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
@@ -51,11 +54,8 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
     if design.coding is None:
         return np.zeros((0, len(EffectRow._fields)))
     effect_matrix = design.coding.list_effects(design.has_intercept)
-    if design.family == "categorical":  # Each class is compared with the first.
-        contrasts = make_class_contrasts(design.scores + 1)
-        effect_matrix = np.concatenate(
-            [np.kron(effect_matrix, difference) for difference in contrasts[1:] - contrasts[0]]
-        )
+    if design.family == "categorical":
+        effect_matrix = np.concatenate([np.kron(effect_matrix, score) for score in _list_reported_scores(design)])
     offsets = effect_matrix @ fit.origin
     offsets[0] += design.coding.target_offset
     combinations = effect_matrix @ fit.to_model
@@ -77,11 +77,18 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
     is_suspect &= not design.has_noise
     # Whether such scores agree by chance or by separation, their scatter is no measure of the error.
     variances = np.where(is_suspect, errors.model_variances, errors.variances)
+    is_separated = _confirm_separation(is_suspect, design, np.abs(estimates), steps, errors)
+    if not design.has_noise and design.has_intercept and design.features > 1:
+        lacks_events = _find_effects_without_events(regression, fit.to_model)
+        if design.has_rare_outcomes:  # The events may be hidden, so the outcomes need not be separated.
+            is_determined &= is_separated | ~lacks_events
+        else:
+            is_separated |= lacks_events
     columns = {
         "estimate": estimates,
         "error": np.where(is_determined, np.sqrt(variances), np.inf),
         "dof": errors.dof,
-        "is_separated": is_determined & _confirm_separation(is_suspect, design, np.abs(estimates), steps, errors),
+        "is_separated": is_determined & is_separated,
         "within": within_effects,
         "between": between_effects,
         **_compute_certificate_columns(findings, combinations, offsets, missing_count),
@@ -91,6 +98,15 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
         np.abs(all_task_estimates - estimates) > columns["error"], all_task_estimates, np.inf
     )
     return np.column_stack([columns[name] for name in EffectRow._fields])
+
+
+def _list_reported_scores(design: Design) -> Mat:
+    """Return the combinations (c, c) of a model's scores whose effects are listed: each class against the first."""
+    if design.family != "categorical":
+        return np.eye(1)
+    contrasts = make_class_contrasts(design.scores + 1)
+    differences: Mat = contrasts[1:] - contrasts[0]
+    return differences
 
 
 def _estimate_with_all_tasks(findings: Findings, combinations: Mat) -> Vec:
@@ -221,3 +237,32 @@ def _confirm_separation(is_suspect: Mask, design: Design, sizes: Vec, steps: Vec
         by_class = is_separated.reshape(design.scores, -1)
         by_class[:, 0] &= by_class[:, 1:].any(axis=1) | (has_many_tasks[0] and not design.has_rare_outcomes)
     return is_separated
+
+
+def _find_effects_without_events(regression: Regression, to_model: Mat) -> Mask:
+    """Return a mask (m,) of the effects that compare with rows which all have the same outcome, however few tasks do.
+
+    The scores of a single task have no scatter. But the fit drives such rows to a certain outcome, where their loss is
+    flat, so the column has less information than one event would give it. Only the intercepts are projected out, so
+    columns that are nearly collinear do not count. The step of a column is that of an indicator, or its deviation.
+    """
+    design = regression.design
+    coding = design.coding
+    assert coding is not None
+    x = regression.tasks.x.reshape(-1, design.parameters) @ np.linalg.inv(to_model)
+    slopes, intercepts = x[:, design.is_slope], x[:, ~design.is_slope]
+    means = np.linalg.lstsq(intercepts, slopes)[0]
+    slopes = (slopes - intercepts @ means).reshape(len(x), -1, design.scores)
+    information = np.einsum("rpc,rpe->pce", slopes, slopes)
+    # The common scale is that of a typical task, at which a rare indicator is constant.
+    shares = coding.means + coding.deviations * means[0, :: design.scores]
+    variances = information[:, 0, 0] * np.square(coding.deviations) / np.square(intercepts[:, 0]).sum()
+    is_indicator = coding.find_indicator_features() | np.isclose(variances, shares * (1 - shares), 0.1, 0.0)
+    information *= np.square(np.where(is_indicator, coding.deviations, 1.0))[:, None, None]
+    scores = _list_reported_scores(design)
+    covariances = np.linalg.inv(information + np.eye(design.scores) / UNDETERMINED)
+    lacks_events = np.einsum("kc,pce,ke->kp", scores, covariances, scores) > MAX_EVENT_VARIANCE
+    is_involved = coding.list_effects(has_intercept=False) != 0
+    is_involved[0] = np.isin(np.arange(len(information)), [level[0] for level in coding.levels])
+    is_affected: Mask = (lacks_events @ is_involved.T).ravel()
+    return is_affected

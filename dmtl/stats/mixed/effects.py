@@ -17,6 +17,14 @@ G_k = X_k'X_k of all tasks adds up to the identity, with scores s_k = X_k'(y_k -
 
 Each task has pulled the mean towards itself, so that its score shows only a part of its variance. The second sum is the
 other part, taken from the model. An effect that rests on one task alone thus has the model's variance, and not zero.
+
+Few tasks say little about how much a slope differs between them, however many rows they have. So the degrees of freedom
+are at most those of the t interval of the tasks' own estimates.
+
+Tasks that measure the same people have correlated errors. Their common part neither cancels in the mean nor shows in
+the scatter. With the correlation c, and the part W_k of Cov(b) that the noise of task k causes, it adds
+
+    c (sum_k W_k^(1/2))^2.
 """
 
 from __future__ import annotations
@@ -36,6 +44,8 @@ from dmtl.stats.mixed.variances import UNDETERMINED
 
 UNLIMITED_DOF = 1e6
 """The degrees of freedom of the noise of classes and counts, whose variance is known."""
+MIN_SCATTER_DOF = 2.0
+"""The limit on the degrees of freedom where two tasks decide an effect. The model then gives half of its variance."""
 UNDETERMINED_TOLERANCE = 1e-4
 """The share of a combination's length that rounding may leave in directions which no row determines."""
 
@@ -102,6 +112,25 @@ class Regression:
         y = rows.y * roots[:, None]
         self.coefficients = np.tensordot(y, self.x, 2)
         self.scores = np.einsum("nr,nrp->np", y - self.x @ self.coefficients, self.x)
+        self.shared_root = self._factorise_shared_errors()
+        """(p, k) A root of the covariance that errors which all tasks share add to the coefficients; k is 0 or p."""
+
+    def _factorise_shared_errors(self) -> Mat:
+        size = self.x.shape[2]
+        if not self.design.error_correlation:
+            return np.zeros((size, 0))
+        root = np.zeros((size, size))
+        for x, rows, weight in zip(self.x, self._rows.x, self.weights, strict=True):
+            loadings = x.T @ rows
+            eigenvalues, eigenvectors = np.linalg.eigh(weight * (x.T @ x - loadings @ self._between @ loadings.T))
+            root += eigenvectors * np.sqrt(eigenvalues.clip(0)) @ eigenvectors.T
+        scaled_root: Mat = np.sqrt(self.design.error_correlation) * root
+        return scaled_root
+
+    def compute_shared_covariance(self, to_model: Mat) -> Mat:
+        """Return the covariance that shared errors add to every task's model, after the map ``to_model`` (., d)."""
+        root = to_model @ self.basis @ self.shared_root
+        return root @ root.T
 
     def can_determine(self, combinations: Mat) -> Mask:
         """Return whether the rows determine each of the ``combinations`` (m, d) of parameters."""
@@ -124,6 +153,7 @@ class Regression:
         covariance = (
             basis @ covariance @ basis.T + UNDETERMINED * target_variance * undetermined_basis @ undetermined_basis.T
         )
+        covariance += self.compute_shared_covariance(to_model)
         return Effects(basis @ self.coefficients, (covariance + covariance.T) / 2, self.measure(to_model).dof)
 
     def measure(self, combinations: Mat) -> Errors:
@@ -148,11 +178,22 @@ class Regression:
             dof = self._count_dof(2 * between_shares)
             if self._strata:
                 dof = np.minimum(dof, compute_satterthwaite_dof(self._strata, self.basis @ directions))
-            return Errors(model_variances, dof, dof, scatter, model_variances, hidden_shares)
-        model_dof = self._count_dof(between_shares)
-        concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
-        dof = combine_dof(concentrations, hidden_shares, model_dof)
-        return Errors(observed_variances + hidden_variances, dof, model_dof, scatter, model_variances, hidden_shares)
+            errors = Errors(model_variances, dof, dof, scatter, model_variances, hidden_shares)
+        else:
+            model_dof = self._count_dof(between_shares)
+            concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
+            dof = combine_dof(concentrations, hidden_shares, model_dof)
+            variances = observed_variances + hidden_variances
+            errors = Errors(variances, dof, model_dof, scatter, model_variances, hidden_shares)
+        return self._add_shared_errors(errors, directions) if self.design.error_correlation else errors
+
+    def _add_shared_errors(self, errors: Errors, directions: Mat) -> Errors:
+        """Return the ``errors`` with the part that all tasks share, which has the degrees of freedom of one task."""
+        shared_variances = np.square(self.shared_root.T @ directions).sum(axis=0)
+        variances = errors.variances + shared_variances
+        shares = shared_variances / (variances + screen.TINY)
+        dof = 1 / ((1 - shares) ** 2 / errors.dof + shares**2 / max(self._within_dof / len(self.x), 1.0))
+        return errors._replace(variances=variances, dof=dof, model_variances=errors.model_variances + shared_variances)
 
     def _count_dof(self, between_shares: Vec) -> Vec:
         """Return Satterthwaite's degrees of freedom (m,) for the two strata between and within tasks."""
@@ -193,7 +234,12 @@ def combine_dof(concentrations: Vec, hidden_shares: Vec, model_dof: Vec) -> Vec:
     """Return the degrees of freedom of a variance of which the ``hidden_shares`` are taken from the model.
 
     ``concentrations`` are the sums of the squared shares of the tasks in that variance: 1 / n for n equal tasks.
+    Their scatter then has n - 1 degrees of freedom, which are a limit. That limit rises again as a single task comes
+    to decide an effect, because its variance is then that of the model.
     """
-    observed_weights = np.square(1 - np.clip(hidden_shares, 0.0, 1.0))
-    dof: Vec = np.minimum(1 / (observed_weights * concentrations + (1 - observed_weights) / model_dof), model_dof)
-    return dof
+    observed_shares = 1 - np.clip(hidden_shares, 0.0, 1.0)
+    observed_weights = np.square(observed_shares)
+    dof = np.minimum(1 / (observed_weights * concentrations + (1 - observed_weights) / model_dof), model_dof)
+    scatter_dof = np.maximum(observed_shares / np.maximum(concentrations, 1 / UNLIMITED_DOF), 1 / UNLIMITED_DOF)
+    limited_dof: Vec = np.minimum(dof, np.maximum(np.maximum(scatter_dof, 1 / scatter_dof), MIN_SCATTER_DOF))
+    return limited_dof

@@ -126,4 +126,5 @@ class Findings:
             root = to_output @ regression.basis
             rows = rotated_x @ regression.basis
             squares += np.vecdot(root, root) + (gains * (rows @ rows.mT @ gains - 2 * rows @ root.T)).sum(axis=1)
+        squares += np.diagonal(regression.compute_shared_covariance(to_output))
         return models, np.sqrt(np.maximum(squares, 0.0))

@@ -35,6 +35,9 @@ curvature, so its parabola would predict hundreds, and the variance between task
 MAX_NARROWING = 0.9
 """The largest share of its cavity's variance that one row may remove; at 1 its curvature would be infinite."""
 QUADRATURE_NODES = 24
+WIDE_CAVITY = 3.0
+"""Beyond this standard deviation of a score, the nodes begin to lie too far apart to see the bend of the logistic loss.
+"""
 RANDOM_NODES = 128
 """The number of points at which the likelihood of a row with more than two classes is evaluated."""
 _BLOCK_SCORES = 2**16
@@ -132,13 +135,29 @@ def _differentiate_logistic(y: Vec, means: Mat, variances: Block) -> tuple[Mat, 
     """Return the same derivatives for the single score of a logistic model, which needs no matrix for each row."""
     nodes, node_weights = _list_nodes(1)
     signs = 2 * y - 1
-    margins = signs * means.ravel() + nodes * np.sqrt(np.maximum(variances.ravel(), 0.0))  # The nodes are symmetric.
+    deviations = np.sqrt(np.maximum(variances.ravel(), 0.0))
+    margins = signs * means.ravel() + nodes * deviations  # The nodes are symmetric.
     probabilities = 1 / (1 + np.exp(-margins.clip(-200.0, 200.0)))
     squares = probabilities**2
     totals = node_weights @ probabilities
     shares = node_weights @ squares / totals
     hessians = shares * (1 + shares) - 2 * node_weights @ (squares * probabilities) / totals
-    return (signs * (1 - shares))[:, None], hessians[:, None, None]
+    derivatives = np.array([1 - shares, hessians])
+    if (is_wide := deviations > WIDE_CAVITY).any():
+        wide_derivatives = _differentiate_probit((signs * means.ravel())[is_wide], deviations[is_wide])
+        wide_shares = np.minimum(deviations[is_wide] - WIDE_CAVITY, 1.0)
+        derivatives[:, is_wide] += wide_shares * (wide_derivatives - derivatives[:, is_wide])
+    return (signs * derivatives[0])[:, None], derivatives[1, :, None, None]
+
+
+def _differentiate_probit(margins: Vec, deviations: Vec) -> Mat:
+    """Return the derivatives (2, m) under a wide cavity, beside which logistic noise may be taken as normal."""
+    from scipy.special import erfcx
+
+    scales = np.hypot(deviations, np.pi / np.sqrt(3))
+    z_scores = np.maximum(margins / scales, -scales)  # The slope of the logistic loss is at most 1.
+    hazards = np.sqrt(2 / np.pi) / erfcx(-z_scores / np.sqrt(2))
+    return np.array([hazards / scales, hazards * (hazards + z_scores) / scales**2])
 
 
 def _compute_matrix_roots(matrices: Block, min_eigenvalue: float) -> Block:

@@ -61,6 +61,8 @@ class Design(NamedTuple):
     """Whether a prior that has a majority may move a task's model without the limits of ``limits``."""
     excused_share: float = 0.0
     """The share of a sample that may be missing, beyond a fifth, just because it has drawn many silent ranks."""
+    error_correlation: float = 0.0
+    """The mean correlation between the errors of two tasks, if the tasks measure the same people."""
     hides_rows: bool = False
     """Whether the rows must not follow from the summaries of classes and counts at several models."""
     has_rare_outcomes: bool = False

@@ -116,9 +116,16 @@ class Conclusions:
         if rank in self._index and not self._design.is_classical:
             dof += float(self._residual_dof[self._index[rank]])
         noise = own.noise * (1 + self.fit.dispersion)
-        return shared_report._replace(
-            own_covariance=self._expand_covariance(own.covariance), own_noise=noise, own_freedom=dof
-        )
+        covariance = self._expand_covariance(own.covariance + self._shared_covariance)
+        return shared_report._replace(own_covariance=covariance, own_noise=noise, own_freedom=dof)
+
+    @cached_property
+    def _shared_covariance(self) -> Mat | float:
+        """The covariance that errors which all tasks share add to each model, and of which no posterior knows."""
+        assert self.fit
+        if not self._design.error_correlation:
+            return 0.0
+        return Findings(self.fit).regression.compute_shared_covariance(self.fit.to_model)
 
     @cached_property
     def _weights(self) -> Mat:

@@ -7,7 +7,8 @@ from itertools import combinations
 import numpy as np
 import pandas as pd
 import pytest
-from scipy.stats import t
+from scipy.special import expit
+from scipy.stats import t, ttest_1samp
 
 from benchmarks.effects import simulated_sites as sites
 from benchmarks.effects.certified import add_liars
@@ -18,6 +19,7 @@ from dmtl.stats.mixed import certificate, classical
 from dmtl.stats.mixed.effect_table import tabulate_effects
 from dmtl.stats.mixed.findings import Findings
 from dmtl.stats.mixed.marginal import Whitened, estimate_mean
+from dmtl.stats.mixed.propagation import _differentiate_logistic
 from dmtl.stats.mixed.variances import UNDETERMINED
 from tests.support.commands import dmtl
 
@@ -76,6 +78,50 @@ def test_an_arm_is_separated_only_without_any_event(loss, events):
     treated = np.flatnonzero(study.x[:, 1])
     study.y[treated] = np.arange(len(treated)) < events
     assert tabulate(study).is_separated.tolist() == [0, 0, not events]
+
+
+@pytest.mark.parametrize("loss", ["logistic", "poisson"])
+@pytest.mark.parametrize("events", [0, 1])
+def test_an_exposure_of_three_rows_at_one_site_is_separated_only_without_any_event(loss, events):
+    study = draw_plain(np.random.default_rng(0), 8, rows=60, treated=0.0, loss=loss)
+    study.x[:3, 1] = 1
+    study.y[:3] = np.arange(3) < events
+    effects = tabulate(study)
+    assert effects.is_separated.tolist() == [0, 0, not events]
+    assert abs(effects.estimate[2]) < 20
+
+
+def test_a_year_and_its_square_at_one_site_are_not_separated():
+    rng = np.random.default_rng(0)
+    year = rng.uniform(2000, 2020, 400)
+    y = sites.draw_outcomes(rng, 0.02 * (year - 2010) ** 2 - 1, "logistic")
+    study = Study(np.zeros(400, int), np.column_stack((year, year**2)), y, (), "logistic")
+    assert not tabulate(study, random=(), robust=False).is_separated.any()
+
+
+@pytest.mark.parametrize("deviation", [1.0, 3.5, 8.0, 40.0])
+def test_the_derivatives_of_a_row_hold_under_a_cavity_of_any_width(deviation):
+    means = deviation * np.array([-1.0, 0.0, 0.7, 1.5])
+    nodes = np.linspace(-9, 9, 20001)[:, None]
+    tilted = expit(means + deviation * nodes) * np.exp(-(nodes**2) / 2)
+    shifts = (tilted * nodes).sum(axis=0) / tilted.sum(axis=0)
+    variances = (tilted * (nodes - shifts) ** 2).sum(axis=0) / tilted.sum(axis=0)
+    gradients, hessians = _differentiate_logistic(np.ones(4), means[:, None], np.full((4, 1, 1), deviation**2))
+    assert gradients.ravel() == pytest.approx(shifts / deviation, rel=0.03)
+    assert hessians.ravel() == pytest.approx((1 - variances) / deviation**2, rel=0.05)
+
+
+def test_a_slope_that_varies_between_four_sites_holds_as_often_as_the_t_interval_of_their_own_fits():
+    holds = []
+    for seed in range(100):
+        rng = np.random.default_rng([seed, 1])
+        x = rng.normal(size=(4, 100, 6))
+        y = rng.normal(size=(4, 1)) + rng.normal(0, 0.3, (4, 1)) * x[:, :, 0] + rng.normal(size=(4, 100))
+        effects = list_effects(Findings(fit_study(Study(np.arange(4).repeat(100), x.reshape(-1, 6), y.ravel(), ()))))
+        slopes = [np.linalg.lstsq(x[site] - x[site].mean(axis=0), y[site])[0][0] for site in range(4)]
+        holds.append([abs(effects.estimate[1]) < find_half_widths(effects)[1], ttest_1samp(slopes, 0).pvalue > 0.05])
+    own, reference = np.sum(holds, axis=0)
+    assert own >= reference - 1
 
 
 def test_one_event_in_a_rare_level_is_no_outlier():
