@@ -5,10 +5,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dmtl.core.device.array import to_host
+from dmtl.core.device.node import DeviceNode
 from dmtl.formats._run_files import choose_files
+from dmtl.planner.plan import Plan, plan
 from dmtl.results.storage.files import read_events, read_logs
+from dmtl.settings.config import parse_config
 from dmtl.tasks._torch_model import make_cudnn_exact
 from tests.support.commands import dmtl
+from tests.support.deaths import Death, with_deaths
 from tests.support.devices import count_traffic, list_untranslated, on_each_device, torch
 from tests.support.runs import check_equal, final
 
@@ -26,9 +31,9 @@ def keep_models_on_the_device(monkeypatch):
     monkeypatch.setenv("DMTL_ON_DEVICE", "1")
 
 
-def list_arguments(folder, device, options, module="plain", rounds=4):
+def list_arguments(folder, device, options, module="plain", rounds=4, ranks=RANKS):
     loss = f"torch:module={MODULES}:{module},batch=16,device={device}"
-    common = f"--data digits --ranks {RANKS} --topology complete --rounds {rounds} --no-baseline"
+    common = f"--data digits --ranks {ranks} --topology complete --rounds {rounds} --no-baseline"
     return ["run", *common.split(), "--loss", loss, *options.split(), "--out", str(folder)]
 
 
@@ -43,8 +48,8 @@ def read_event(folder, name, rank=0):
     return [event for event in events if event["event"] == name][-1]
 
 
-def read_models(folder):
-    return np.array([final(folder, rank)["model.x"] for rank in range(RANKS)])
+def read_models(folder, ranks=RANKS):
+    return np.array([final(folder, rank)["model.x"] for rank in range(ranks)])
 
 
 def find_honest_rank(folder):
@@ -124,13 +129,30 @@ def test_the_trials_of_the_default_step_size_stay_on_the_device(tmp_path, monkey
     assert traffic["bytes_down"] < RANKS * 30 * 4 * read_event(tmp_path, "start")["parameters"]
 
 
+@on_each_device
+def test_ranks_start_again_after_a_death_as_they_do_on_the_host(monkeypatch, device):
+    loss = f"torch:module={MODULES}:plain,batch=16,device={device}"
+    settings = {"data": "digits", "task": loss, "algorithm": "local-tracking:steps=1,step_size=0.1", "rounds": 20}
+    run_plan = plan(parse_config(settings | {"topology": "complete"}), ranks=3)
+    expected = with_deaths(run_plan, [Death(2, 3)])
+    make_node = Plan.node
+    monkeypatch.setattr(Plan, "node", lambda self, rank: DeviceNode(make_node(self, rank), device))
+    ended = with_deaths(run_plan, [Death(2, 3)])
+    assert ended.states[0].model.running.began == expected.states[0].model.running.began
+    np.testing.assert_allclose(to_host(ended.states[0].x), expected.states[0].x, atol=1e-5)
+
+
 @pytest.mark.mpi
 @on_each_device
-def test_mpi_ranks_agree_with_the_simulation(tmp_path, mpirun, device):
-    run(tmp_path / "simulated", device, ATTACKED)
-    mpirun(2, "-m", "dmtl", *list_arguments(tmp_path / "mpi", device, ATTACKED))
-    assert all(read_event(tmp_path / "mpi", "start", rank)["model_on_device"] for rank in range(RANKS))
-    np.testing.assert_allclose(read_models(tmp_path / "mpi"), read_models(tmp_path / "simulated"), atol=1e-5)
+@pytest.mark.parametrize("ranks", [2, pytest.param(5, marks=pytest.mark.release)])
+def test_two_mpi_processes_agree_with_the_simulation(tmp_path, mpirun, ranks, device):
+    options = f"{DIFFUSION} --byzantine 1 --attack alie --screen median"
+    run(tmp_path / "simulated", device, options, ranks=ranks)
+    mpirun(2, "-m", "dmtl", *list_arguments(tmp_path / "mpi", device, options, ranks=ranks))
+    assert all(read_event(tmp_path / "mpi", "start", rank)["model_on_device"] for rank in range(ranks))
+    models, expected = (read_models(tmp_path / name, ranks) for name in ("mpi", "simulated"))
+    np.testing.assert_allclose(models, expected, atol=1e-5)
+    assert read_event(tmp_path / "mpi", "end", find_honest_rank(tmp_path / "mpi"))["influence"]["shift"] > 0
 
 
 @pytest.mark.skipif(not hasattr(torch.backends, "fp32_precision"), reason="needs PyTorch 2.9")
