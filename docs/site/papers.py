@@ -21,8 +21,7 @@ INTRODUCTION = """\
 # From paper to method
 
 Run a method by `dmtl run --algorithm METHOD`. `dmtl show METHOD` has its update, all its sources, and its differences
-from the paper. `auto` and the methods that it chooses are ours, and so is the way in which `laplacian` learns its
-strength.
+from the paper. `auto` and the methods that it chooses are ours, and so is `adaptive-gossip`.
 
 * **Defence** against Byzantine ranks: *built in*, by a `--screen` of your choice, by `--screen auto`, or *none*.
 * **Fidelity**: *exact* solves the paper's problem or takes its steps. *Adapted* differs in stated ways, most often by

@@ -38,7 +38,7 @@ dmtl study --data digits --ranks 10 --topology complete --rounds 30 \\
 Further arguments are settings, as in `mine.py:trim:f=3`. In Python, write `screen=trim`, or give
 [an object or a subclass of `dmtl.Screen`](python.md#methods-and-screens).
 
-A study of screens that names no method runs `diffusion`, which shows their failures. `laplacian` would hide them,
+A study of screens that names no method runs `diffusion`, which shows their failures. `adaptive-gossip` would hide them,
 because ranks weaken their coupling if messages do not fit their rows.
 
 ## Missing rows
@@ -52,7 +52,7 @@ neighbours.
 
 These differences would bias a comparison, so a study with a screen of yours turns on the setting `equal_screens`. Every
 screen then gets a row for every link, which slows medians. All screens also get the same default step size, and
-`laplacian` learns its strength without their trust.
+`adaptive-gossip` does not read their trust.
 
 ## What to try first
 
@@ -64,7 +64,7 @@ ranking](../benchmarks/screens.md), so compare a new rule with those that suit y
 |one model, full gradients|`auto`, `nnm+median`, `geometric-median`|`krum`; the plain `median` if classes are skewed|
 |one model, mini-batches|`auto` and `geometric-median` with `momentum=0.9`, \
 and `smea` without it|`ios`, clipping without `tolerance`|
-|related tasks|`auto`, `nnm+median`, `geometric-median`|`step-clipping`, which keeps little of the gain of `laplacian`|
+|related tasks|`auto`, `nnm+median`, `geometric-median`|`step-clipping`, which keeps little of the gain of gossip|
 |clusters of tasks|`gate-cap-anchor`, `ubar`, `loss-weighted`|medians and trimmed means, which mix the clusters|
 
 With mini-batches, [momentum helps most screens](../benchmarks/screens.md#with-momentum).
