@@ -20,6 +20,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Literal, NamedTuple, TypeVar
 
+from dmtl.inputs.declarations import EntryPoint, list_refused_settings
 from dmtl.inputs.text import escape_controls
 
 T = TypeVar("T")
@@ -30,7 +31,7 @@ Value = str | bool | int | float | tuple[str, ...] | None
 
 FIT_TABLE_OPTIONS = ("gaps", "separator", "decimal", "encoding", "header", "sheet", "classes", "min_count")
 """The settings of a table that ``fit`` takes among its further options."""
-NOT_FOR_FIT = ("data", "partition", "test", "shift", "stream", "start_from", "resume")
+NOT_FOR_FIT = (*list_refused_settings(EntryPoint.FIT), "resume")
 """The settings of ``run`` that decide which rows a model learns from."""
 _FIT_NAMES = {
     **{name: name for name in ("target", "task", "drop", "exposure", "row_weights", "trials", *FIT_TABLE_OPTIONS)},

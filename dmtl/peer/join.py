@@ -14,6 +14,7 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling, has_loop_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.types import Method
+from dmtl.inputs.declarations import EntryPoint, list_refused_settings
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
 from dmtl.peer._exchange.lone import LoneBackend
 from dmtl.peer._tensors.names import BY_DEFAULT
@@ -36,24 +37,10 @@ AVERAGE = "average"
 """The name of the method that only averages models."""
 LOCAL = "local"
 """The name of the method with which each rank learns alone."""
-_LOOP_SETTINGS = (
-    "data",
-    "task",
-    "algorithm",
-    "partition",
-    "rounds",
-    "stop",
-    "tune",
-    "tasks",
-    "features",
-    "shift",
-    "start_from",
-)
-"""The settings that the user's loop decides, and that ``join`` therefore refuses."""
-_ROW_SETTINGS = ("test", "held_out", "standardise", "targets")
-"""The settings for data rows. They are ignored with a warning, because the loop reads its own data."""
-SETTINGS_OF_THE_LOOP = (*_LOOP_SETTINGS, *_ROW_SETTINGS, "poison")
+SETTINGS_OF_THE_LOOP = (*list_refused_settings(EntryPoint.LOOP), "poison")
 """All settings of ``dmtl run`` that ``join`` does not take."""
+_SWITCHES = ("twin", "baseline", "personalise")
+"""Those of them that are always off in a loop, and so may be given as False."""
 
 _OPTIMISER_SETTINGS = {"step_size", "optimizer", "weight_decay", "epochs", "smoothness", "epsilon"}
 """The settings of a method that the user's optimiser decides."""
@@ -104,8 +91,9 @@ def join(
         No neighbour counts for more than this factor times the larger of this site's weight and the median weight. The
         default is 3 with the plain average, and 1 with a screen. Means over all sites have no limit.
     **settings : dict
-        Other options of ``dmtl run`` by name, except those of data and training: ``byzantine=2, attack="alie"``,
-        ``config="settings.toml"``. ``out`` is the run folder, for checkpoints, ``dmtl report`` and ``dmtl watch``.
+        Other options of ``dmtl run`` by name, except those of data, training and scoring, which are refused:
+        ``byzantine=2, attack="alie"``, ``config="settings.toml"``. ``out`` is the run folder, for checkpoints, ``dmtl
+        report`` and ``dmtl watch``.
 
     Returns
     -------
@@ -272,16 +260,13 @@ def _normalise_settings(raw_settings: Mapping[str, Any]) -> dict[str, Any]:
     settings = {
         key: normalise_specs(key, value)
         for key, value in raw_settings.items()
-        if key not in (*_LOOP_SETTINGS, *_ROW_SETTINGS)
+        if not (key in _SWITCHES and value is False)
     }
-    forbidden_keys = [key for key in _LOOP_SETTINGS if key in raw_settings]
+    forbidden_keys = [key for key in SETTINGS_OF_THE_LOOP if key in settings]
     if any(group.get("poison") for group in settings.get("byzantine", ())):
         forbidden_keys.append("poison")
     if forbidden_keys:
         raise ConfigError(f"{forbidden_keys[0]} is up to your own loop. Leave it out of the settings.")
-    issue_warnings(
-        f"{key} has no effect: your own loop reads the rows." for key in _ROW_SETTINGS if key in raw_settings
-    )
     return settings
 
 

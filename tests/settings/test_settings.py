@@ -155,7 +155,7 @@ def test_a_loop_keeps_its_method_to_itself_and_refuses_unknown_options(monkeypat
         dmtl.spawn(averaged, 3, rounds=5)
     with pytest.raises(ConfigError, match="poison is up to your own loop"):
         averaged(byzantine=1, poison="label-flip")
-    with pytest.warns(UserWarning, match="test has no effect"):
+    with pytest.raises(ConfigError, match="test is up to your own loop"):
         averaged(test=0.2)
     monkeypatch.setattr("sys.argv", ["train.py", "--dmtl", "--scren", "median"])
     with pytest.raises(ConfigError, match=r"after --dmtl: .*--scren"):

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.arrays import group_by
+from dmtl.inputs.declarations import Changes, list_settings
 from dmtl.inputs.kinds import Change, add_remedy
 from dmtl.inputs.text import escape_controls
 from dmtl.planner.choices.rank_order import has_former_order
@@ -66,7 +67,7 @@ _MAX_LOSS_RATIO = 2.0
 """A run gets a warning if its mean loss grows by more than this factor. A smaller rise may be mini-batch noise."""
 _MAX_FITTED_LOSS_RATIO = 100.0
 """The same factor for an attacked run that starts at local fits, whose losses rise anyway when the ranks agree."""
-TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "seed", "ranks", "shared_rows")
+TEST_SETTINGS = list_settings(Changes.TEST_ROWS)
 """The settings that two runs must share for their errors to be on the same tasks and test rows."""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """The settings that change a rank's training data, but not its test rows."""
