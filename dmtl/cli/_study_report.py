@@ -15,7 +15,7 @@ from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.formats.releases import is_other_release, name_release
 from dmtl.formats.studies import ALL_RANKS
 from dmtl.study._comparison import Note
-from dmtl.study._figures import write_table_figure
+from dmtl.study._figures import choose_width, write_table_figure
 from dmtl.study._folder import PAGE_FILE
 from dmtl.study._generations import read_reuse
 from dmtl.study._joint_table import join_studies
@@ -147,7 +147,7 @@ def report_studies(
     table = table._replace(notes_file=f"each study's {NOTES_FILE}" if all(map(find_notes_file, paths)) else "")
     print(format_table(table, form), end="")
     if figure:
-        write_table_figure(table, Path(figure), width or 1)
+        write_table_figure(table, Path(figure), width or choose_width(table))
 
 
 def _read_layout(

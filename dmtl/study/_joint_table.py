@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from dmtl.core.errors import ConfigError
-from dmtl.study._comparison import Note
+from dmtl.study._comparison import Note, name_source
 from dmtl.study._outputs import make_table
 from dmtl.study._results import Grid, Result
 from dmtl.study.statistics import METHOD_SETTINGS, STUDY, Layout, Row, Table, is_alone
-from dmtl.study.tables import list_table_notes
+from dmtl.study.tables import collect_notes
 
 
 def join_studies(studies: Mapping[str, tuple[Grid, Sequence[Result]]], layout: Layout) -> Table:
@@ -102,12 +103,16 @@ def _merge_notes(parts: Mapping[str, Table]) -> list[Note]:
     """Return the notes of all studies. Each begins with the names of its studies, unless all have it."""
     names_by_note: dict[Note, list[str]] = {}
     for name, part in parts.items():
-        essential_texts = list_table_notes(part._replace(notes_file=name))
+        notes = collect_notes(part)
         if part.scored:
-            essential_texts.insert(0, f"The {part.scored} ranks that are honest in all cells are scored.")
-        for text in dict.fromkeys((*essential_texts, *list_table_notes(part))):
-            names_by_note.setdefault(Note(text, text in essential_texts), []).append(name)
-    return [
-        note if len(names) == len(parts) else note._replace(text=f"{', '.join(names)}: {note.text}")
-        for note, names in names_by_note.items()
-    ]
+            text = f"The {part.scored} ranks that are honest in all cells are scored."
+            notes.insert(0, Note(text, paper=f"Only the {part.scored} ranks that are always honest count."))
+        for note in dict.fromkeys(notes):
+            names_by_note.setdefault(note, []).append(name)
+    paper_counts = Counter(paper for part in parts.values() for paper in {note.paper for note in collect_notes(part)})
+    merged_notes = []
+    for note, names in names_by_note.items():
+        merged_note = note if len(names) == len(parts) else name_source(note, ", ".join(names))
+        is_paper_common = note.paper and paper_counts[note.paper] == len(parts)
+        merged_notes.append(merged_note._replace(paper=note.paper) if is_paper_common else merged_note)
+    return merged_notes

@@ -29,7 +29,7 @@ from dmtl.results.scores.metric import (
     choose_default_metric,
     describe_rarity,
 )
-from dmtl.study._comparison import Note, Planned, describe_differences
+from dmtl.study._comparison import Note, Planned, describe_differences, has_own_code, name_source
 from dmtl.study._harm import find_unattacked_ranks, has_hidden_ruin
 from dmtl.study._loop.definition import is_loop
 from dmtl.study._loop.scoring import choose_loop_metric, describe_coverage, explain_missing_stars, has_loops
@@ -55,7 +55,8 @@ STUDY = "study"
 """The heading of the columns in a table of several studies."""
 _COST_NOTE = Note(
     "Costs get no star unless all runs reached one goal, such as --stop gap=1e-6. For the costs to a common distance "
-    "from the minimiser, see --plot spectral-gap."
+    "from the minimiser, see --plot spectral-gap.",
+    paper="",
 )
 
 Row = tuple[str, ...]
@@ -102,6 +103,10 @@ class Cell(NamedTuple):
     """The mean over all its honest ranks, if one that the table does not score is ruined."""
     backdoor: tuple[float, float] | None = None
     """The success rate of a backdoor in those of its runs that have one, and without attack, which may be NaN."""
+    is_attacked: bool = False
+    """Whether an attack could act in one of its runs."""
+    method: str = ""
+    """The methods that its runs have used, if neither its labels nor the note on the setup name them."""
 
     def average_pairs(self) -> NDArray[np.float64]:
         """Return the mean (2, seeds) of each seed's runs, and below it that of learning alone."""
@@ -394,7 +399,7 @@ def _join_parts(parts: Mapping[str, Table], whole: Table) -> Table:
         ),
         rows=tuple(rows),
         cells=cells,
-        notes=[note._replace(text=f"{data}: {note.text}") for data, part in parts.items() for note in part.notes],
+        notes=[name_source(note, data) for data, part in parts.items() for note in part.notes],
         parts=parts,
     )
 
@@ -523,7 +528,8 @@ def choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str
         return metric, []
     rarity_text = describe_rarity(share).capitalize()
     if metric == AUC:
-        return AUC, [Note(f"{rarity_text}, so the table shows the AUC, of which more is better, and not test_error.")]
+        text = f"{rarity_text}, so the table shows the AUC, of which more is better, and not test_error."
+        return AUC, [Note(text, paper="")]
     return metric, [Note(f"{rarity_text}, so error rates say little, but not all runs have an AUC.")]
 
 
@@ -710,14 +716,39 @@ def _compute_cells(
     positions_beyond_guarantee = {layout.locate(run.settings) for run in results if run.beyond and not is_local(run)}
     unconverged_positions = {layout.locate(result.settings) for result in results if result.unconverged}
     tested_positions = {layout.locate(result.settings) for result in results if not result.powerless}
+    attacked_positions = {layout.locate(run.settings) for run in results if _is_attacked(run)}
+    methods = _name_unstated_methods(results, layout)
     for position, cell in cells.items():
         marked_cell = cell._replace(
+            is_attacked=position in attacked_positions,
+            method=methods.get(position, ""),
             beyond=position in positions_beyond_guarantee,
             unconverged=position in unconverged_positions,
             powerless=position in counts and position not in tested_positions,
         )
         cells[position] = marked_cell._replace(failed=failures[position], runs=counts[position])
     return cells, is_partial
+
+
+def _is_attacked(run: Result) -> bool:
+    """Return whether attackers could act on a run. One that has diverged has not stored their share."""
+    has_attackers = run.share or (not run.ranks and run.setup.get("byzantine", "0") not in ("0", "0%"))
+    return bool(has_attackers and not (run.powerless or run.failed or is_local(run)))
+
+
+def _name_unstated_methods(results: Sequence[Result], layout: Layout) -> dict[tuple[Row, str], str]:
+    """Return the methods of each cell whose runs left the choice to dmtl, or gave another name, such as 'gossip'."""
+    runs = [run for run in results if run.taken and not has_own_code(run.taken, "algorithm")]
+    has_one_method = len({run.taken[""]["algorithm"] for run in runs}) == 1
+    methods = defaultdict[tuple[Row, str], dict[str, None]](dict)
+    renamed_positions = set()
+    for run in runs:
+        method = run.taken[""]["algorithm"]
+        methods[layout.locate(run.settings)][method] = None
+        is_in_setup = has_one_method and "algorithm" not in run.settings
+        if run.setup and run.setup.get("algorithm", method if is_in_setup else "").partition(":")[0] != method:
+            renamed_positions.add(layout.locate(run.settings))
+    return {position: " or ".join(methods[position]) for position in renamed_positions}
 
 
 class Places(NamedTuple):

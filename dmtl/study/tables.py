@@ -8,8 +8,8 @@ cells still use that seed. If a combination of the averaged settings fails on al
 compared with it leave that combination out too. A cell that lacks seeds also shows learning alone on those that it has,
 which is ``alone_mean`` in CSV.
 
-The mark (!) means that at least one run has no guarantee, and (u) that at least one has not converged. In LaTeX they
-are a dagger and a double dagger, and in CSV the columns ``beyond_guarantee`` and ``unconverged``. A number in brackets
+The mark (!) means that at least one run has no guarantee, and (u) that at least one has not converged. In LaTeX see
+``_paper_notes``; in CSV they are the columns ``beyond_guarantee`` and ``unconverged``. A number in brackets
 is the error before personalising, which is ``method_mean`` in CSV. The number after "all:" is ``all_honest_mean``.
 """
 
@@ -41,6 +41,8 @@ from dmtl.results.scores.formatting import (
 from dmtl.results.scores.metric import BACKDOOR_SUCCESS, TWIN_BACKDOOR_SUCCESS
 from dmtl.results.storage.folder import to_json_value
 from dmtl.study._comparison import Note
+from dmtl.study._paper_notes import choose_marks, select_sentences
+from dmtl.study._scored_ranks import get_metric_sign
 from dmtl.study.statistics import ALONE, METHOD_SETTINGS, STUDY, Cell, Table, compute_mean_places, is_alone
 
 BEYOND_GUARANTEE_TEXT = "beyond the guarantee of the screen or method"
@@ -54,7 +56,6 @@ _MARKS = {
     "unconverged": ("(u)", UNCONVERGED_TEXT),
 }
 """The sign and the meaning of each mark, by its field of ``Cell``."""
-_LATEX_SIGNS = {"(!)": r"\dag{}", "(u)": r"\ddag{}", "[ ]": r"[\,]", "*": "Bold:"}
 
 
 def format_table(table: Table, format_name: str) -> str:
@@ -157,6 +158,12 @@ def list_table_notes(table: Table) -> list[str]:
 
     If the table has a ``notes_file``, the notes that are not essential are condensed into at most one sentence.
     """
+    notes = collect_notes(table)
+    return condense_notes(notes) if table.notes_file else [note.text for note in notes]
+
+
+def collect_notes(table: Table) -> list[Note]:
+    """Return the notes on the layout of a table, followed by those on its runs."""
     layout = table.layout
     notes = []
     if table.test_sets and ("test_" in layout.metric or layout.metric in ("accuracy", "backdoor_success")):
@@ -168,15 +175,16 @@ def list_table_notes(table: Table) -> list[str]:
         if name in table.averaged:
             notes.append(Note(f"Averaged over {name}: {'; '.join(values)}."))
         elif len(values) > 1 and table.names_worst:
-            notes.append(Note(f"The worst attack is chosen by its mean over the seeds, from: {'; '.join(values)}."))
+            text = f"The worst attack is chosen by its mean over the seeds, from: {'; '.join(values)}."
+            notes.append(Note(text, paper=f"In brackets is the worst of {len(values)} attacks."))
         elif len(values) > 1:
-            notes.append(Note(f"Each value is that of the worst {name} of: {'; '.join(values)}."))
+            text = f"Each value is that of the worst {name} of: {'; '.join(values)}."
+            notes.append(Note(text, paper=f"Worst {name} of: {'; '.join(values)}."))
         elif name in layout.where or name == layout.worst:
             notes.append(Note(f"Only {name}={values[0]}."))
     if variants := "; ".join(table.variants):
         notes.append(Note(f"Screened variant of the penalty, not its paper's estimator: {variants}."))
-    notes += table.notes
-    return condense_notes(notes) if table.notes_file else [note.text for note in notes]
+    return [*notes, *table.notes]
 
 
 def condense_notes(notes: Sequence[Note]) -> list[str]:
@@ -239,6 +247,7 @@ class _CellText(NamedTuple):
     worst: str = ""
     all_honest: str = ""
     backdoor: str = ""
+    method: str = ""
 
     def join(self, sign: str = "+-") -> str:
         """Return the mean with its interval."""
@@ -246,7 +255,7 @@ class _CellText(NamedTuple):
 
     def list_remarks(self, escape_text: Callable[[str], str] = texts.escape_controls) -> list[str]:
         """Return the texts after the interval: the unpersonalised mean, the missing runs and the marks, if any."""
-        remarks = self.all_honest, escape_text(self.worst), self.backdoor, self.shortfall, self.alone
+        remarks = self.method, self.all_honest, escape_text(self.worst), self.backdoor, self.shortfall, self.alone
         gaps = [f"({text})" for text in remarks if text]
         return [*[f"[{self.own}]"] * bool(self.own), *gaps, *self.marks]
 
@@ -272,7 +281,7 @@ def _format_cells(table: Table) -> list[list[_CellText]]:
         all_honest = "" if cell.all_honest is None else f"all: {_format_number(cell.all_honest)}"
         spread = _format_spread(cell.spread, mean)
         text = _CellText(mean, spread, cell.best, unpersonalised_mean, shortfall, marks, alone, worst, all_honest)
-        return text._replace(backdoor=describe_backdoor(cell.backdoor))
+        return text._replace(backdoor=describe_backdoor(cell.backdoor), method=cell.method)
 
     seeds = {
         column: (table.get_part(column) if table.layout.columns == STUDY else table).seeds for column in table.columns
@@ -310,6 +319,7 @@ def _format_text(table: Table) -> str:
     To save width, the conditions under which methods compete become headings, and then intervals move to a second line.
     Counts of Byzantine ranks that still do not fit become the rows, if that is shorter.
     """
+    table = name_methods(table)
     body = _fit_body(table)
     lines = list_legend(table) + [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
     if (
@@ -414,6 +424,7 @@ def _align_column(cells: Sequence[_CellText], is_stacked: bool) -> list[tuple[st
 
 def _format_markdown(table: Table) -> str:
     """Return the table in Markdown, with the best cells in bold and the legend as a list."""
+    table = name_methods(table)
     lines = _list_lines(
         table, lambda cell: f"**{cell.join()}**" if cell.is_best else cell.join(), texts.escape_markdown
     )
@@ -424,6 +435,7 @@ def _format_markdown(table: Table) -> str:
 
 def format_html(table: Table) -> str:
     """Return the table and its legend for a page."""
+    table = name_methods(table)
     head, *rows = _list_lines(table, lambda cell: cell.join("±") + "*" * cell.is_best, escape)
     label_count = len(table.layout.rows)
     lines = ["".join(f'<th scope="col">{text}</th>' for text in head)]
@@ -441,13 +453,15 @@ def format_html(table: Table) -> str:
 
 
 def _format_latex(table: Table) -> str:
-    """Return a tabular for booktabs, with the essential notes in a paragraph below it, and all in a comment."""
-    table = _drop_common_method(table)
+    """Return a tabular for booktabs, with the notes for the reader of a paper in a paragraph below it."""
+    table = name_methods(_drop_common_method(table))
+    sentences, left_over = select_sentences(table, collect_notes(table))
+    signs, _ = choose_marks(table)
     layout = table.layout
     label_count = len(layout.rows)
     column_count = label_count + len(table.columns)
     lines = [
-        f"% {format_legend(table, texts.escape_latex)}",
+        "% " + " ".join(["Needs the package booktabs.", *(["Left out below:", *left_over] if left_over else [])]),
         rf"\begin{{tabular}}{{@{{}}{'l' * column_count}@{{}}}}",
         r"\toprule",
     ]
@@ -468,16 +482,46 @@ def _format_latex(table: Table) -> str:
             "" if name in repeated_settings else texts.escape_latex(value)
             for name, value in zip(layout.rows, row, strict=True)
         ]
-        lines.append(" & ".join([*labels, *map(_format_latex_cell, cells)]) + r" \\")
+        marked_cells = (
+            cell._replace(marks=(*signs[row, column],)) for cell, column in zip(cells, table.columns, strict=True)
+        )
+        lines.append(" & ".join([*labels, *map(_format_latex_cell, marked_cells)]) + r" \\")
     lines += [r"\bottomrule", r"\end{tabular}", r"\par\smallskip\noindent"]
     lines.append(r"\parbox{\linewidth}{\footnotesize\raggedright")
-    (_, headline), *entries = _list_legend_entries(table)
-    metric = name_metric(layout.metric)
-    for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
-        prefix = _LATEX_SIGNS.get(sign) or (f"{sign}:" if sign else "")
-        note = f"{prefix} {texts.escape_latex(text)}".strip().replace("+-", r"$\pm$").replace("--", "-{}-")
+    for sentence in sentences:
+        note = sentence.replace("--", "-{}-")
         lines.append(re.sub(r"(?<!\\)([,/])(?=\S)", r"\1\\allowbreak{}", note))  # A spec or a path is one long word.
     return "\n".join([*lines, "}", ""])
+
+
+def name_methods(table: Table) -> Table:
+    """Return the table with the methods that dmtl has chosen in a note or in the labels of rows, where they fit.
+
+    A cell keeps its own method only if that differs within its row.
+    """
+    cells = {position: cell for position, cell in table.cells.items() if not is_alone(position[0]) and cell.seeds}
+    methods = {cell.method for cell in cells.values()}
+    labels = {row: row for row in table.rows}
+    notes = table.notes
+    if not any(methods):
+        return table
+    if "algorithm" in table.layout.rows:
+        index = table.layout.rows.index("algorithm")
+        for name in {row[index] for row, _ in cells}:
+            method, *other_methods = {cell.method for (row, _), cell in cells.items() if row[index] == name}
+            if method and not other_methods:
+                rows = [row for row in table.rows if row[index] == name]
+                labels |= {row: (*row[:index], f"{name} ({method})", *row[index + 1 :]) for row in rows}
+    elif len(methods) == 1:
+        notes = [*notes, Note(f"The method that ran is {min(methods)}.")]
+    return table._replace(
+        rows=tuple(labels.values()),
+        cells={
+            (labels[row], column): cell if labels[row] == row and notes is table.notes else cell._replace(method="")
+            for (row, column), cell in table.cells.items()
+        },
+        notes=notes,
+    )
 
 
 def _drop_common_method(table: Table) -> Table:
@@ -497,7 +541,8 @@ def _drop_common_method(table: Table) -> Table:
 
 def _name_latex_column(table: Table, column: str) -> str:
     if (part := table.get_part(column)) is not table:
-        return f"{column} ({name_metric(part.layout.metric)})"
+        direction = ", higher is better" if get_metric_sign(part.layout.metric) < 0 else ""
+        return f"{column} ({name_metric(part.layout.metric)}{direction})"
     return column or name_metric(_name_column(table, column))
 
 
@@ -511,9 +556,15 @@ def _format_latex_cell(cell: _CellText) -> str:
     else:
         text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
     text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own)
-    remarks = cell.all_honest, *map(texts.escape_latex, (cell.worst, cell.backdoor)), cell.shortfall, cell.alone
+    remarks = (
+        cell.method,
+        cell.all_honest,
+        *map(texts.escape_latex, (cell.worst, cell.backdoor)),
+        cell.shortfall,
+        cell.alone,
+    )
     text += "".join(f" ({remark})" for remark in remarks if remark)
-    return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
+    return text + "".join(rf"\,{sign}" for sign in cell.marks)
 
 
 def list_cells(table: Table) -> list[dict[str, str | float]]:
@@ -532,6 +583,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
     has_streams = any(cell.online for cell in table.cells.values())
     has_ruin = any(cell.all_honest is not None for cell in table.cells.values())
     has_backdoor = any(cell.backdoor for cell in table.cells.values())
+    has_methods = any(cell.method for cell in table.cells.values())
     records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
@@ -552,6 +604,7 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
             if has_streams:
                 record["online_error"], record["alone_online_error"] = cell.online or (nan, nan)
             record |= {"all_honest_mean": nan if cell.all_honest is None else cell.all_honest} if has_ruin else {}
+            record |= {"chosen_method": cell.method} if has_methods else {}
             if has_backdoor:
                 record[BACKDOOR_SUCCESS], record[TWIN_BACKDOOR_SUCCESS] = cell.backdoor or (nan, nan)
             records.append(record)

@@ -46,7 +46,7 @@ def test_the_function_and_the_command_share_their_runs_their_table_and_their_fig
     means = study.summary().query("screen == 'median'")["mean"].tolist()
     drawn = {line.get_label(): line.get_ydata().tolist() for line in study.plot().axes[0].lines}
     baselines = study.summary().query("algorithm == 'alone'")["mean"]
-    np.testing.assert_allclose(drawn["laplacian + median"], means / baselines)
+    np.testing.assert_allclose(drawn["laplacian (adaptive-gossip) + median"], means / baselines)
     flags = ["--rows=screen", "--where=byzantine=0", "--against=screen=average", "--worst=rank", "--metric=loss"]
     report = commands.dmtl("report", str(tmp_path / "command"), *flags, "--format=csv").stdout
     layout = {"rows": "screen", "where": {"byzantine": 0}, "against": {"screen": "average"}, "worst": "rank"}

@@ -155,15 +155,13 @@ def test_every_form_of_a_table_names_the_differences(command):
     }
     assert len(rounds) == 2
     command("report study --html")
-    latex = Path("study/table.tex").read_text()
     complete = [Path("study", name).read_text() for name in ("study.html", "table-notes.txt")]
-    complete += [latex.partition("\n")[0], *(command(f"report study --format {form}") for form in ("csv", "json"))]
+    complete += [command(f"report study --format {form}") for form in ("csv", "json")]
     for form in complete:
         assert all(f"{count} for byzantine=" in form for count in rounds)
         assert "b of trimmed-mean: 1 for byzantine=0; 2 for byzantine=2" in form
         assert "laplacian has solver=gradient" in form
-    brief = [latex.partition(r"\footnotesize")[2]]
-    brief += [command(f"report study --format {form}") for form in ("text", "markdown")]
+    brief = [command(f"report study --format {form}") for form in ("text", "markdown")]
     brief += [Path("study/figure.txt").read_text()]
     for form in brief:
         words = " ".join(form.split())

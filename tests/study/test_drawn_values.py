@@ -44,7 +44,8 @@ def call(*arguments):
 
 
 def list_points(figure):
-    return sorted(line.lines[0].get_xdata()[row] for line in figure.axes[0].containers for row in range(2))
+    series = [line for line in figure.axes[0].lines if line.get_linestyle() == "None"]
+    return sorted(line.get_xdata()[row] for line in series for row in range(2))
 
 
 @pytest.mark.parametrize("methods", [{"screen": ["median", "average"]}, {"algorithm": ["local", "diffusion"]}])

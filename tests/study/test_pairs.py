@@ -44,8 +44,9 @@ def test_the_figure_has_paired_ratios_with_their_intervals():
     gradient = np.array([1, -ratio]) / BASELINES.mean()
     error = np.sqrt(gradient @ np.cov(RATIOS * BASELINES, BASELINES) @ gradient / 3)
     np.testing.assert_allclose(intervals.get_segments()[0][:, 0], t.interval(0.95, 2, ratio, error))
-    assert axes.containers[0].lines[0].get_xdata()[0] == pytest.approx(ratio)
-    assert 0.7 < axes.get_xlim()[0] < 0.8 < 1 < axes.get_xlim()[1] < 1.1
+    assert axes.lines[0].get_xdata()[0] == pytest.approx(ratio)
+    low, high = intervals.get_segments()[0][:, 0]
+    assert 0 < axes.get_xlim()[0] < low < high < 1 < axes.get_xlim()[1] < 2
 
 
 def test_the_method_local_serves_as_the_baseline_of_the_figure_but_costs_have_none():

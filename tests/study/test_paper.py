@@ -52,7 +52,7 @@ def test_each_study_keeps_its_metric_stars_and_ranks():
     stars = {(cell["study"], cell["metric"], cell["screen"]) for cell in list_cells(table) if cell["best"]}
     assert stars == {("schools", "test_rmse", "a"), ("mines", "test_auc", "b")}
     for form in FORMATS:
-        assert "mines: The 6 of 12 ranks" in " ".join(format_table(table, form).split())
+        assert re.search("mines: (The|Only the) 6 of 12 ranks", " ".join(format_table(table, form).split()))
 
 
 def test_fewer_seeds_of_one_study_are_no_shortfall():
@@ -83,7 +83,7 @@ def test_latex_has_its_notes_outside_the_tabular_and_a_common_mark_once():
     body = body.partition("\n")[2]
     assert {line.count("&") for line in body.splitlines() if line.endswith(r"\\")} == {3}
     assert r"\dag" not in body + notes
-    assert "Every cell but learning alone is beyond the guarantee" in notes
+    assert "All cells but learning alone are beyond the guarantee" in notes
     assert notes.count("{") == notes.count("}")
     assert not re.search(r"(?<!\\)[_%&#]|\\\\", notes)
 

@@ -43,7 +43,9 @@ def make_table(is_unconverged, beyond=False):
 def test_each_cell_shows_its_mark_even_if_nearly_all_share_it(is_unconverged, marks):
     table = make_table(is_unconverged)
     assert ("(u): not converged" if marks else "but learning alone is not converged") in format_table(table, "text")
-    assert format_table(table, "text").count("(u)") == format_table(table, "latex").count(r"\ddag") == marks
+    assert format_table(table, "text").count("(u)") == marks
+    latex = format_table(table, "latex")  # A paper marks the exceptions instead. Each sign is explained once.
+    assert (latex.count(r"\ddag"), latex.count(r"\P{}")) == ((0, 18 - marks) if marks > 11 else (marks, 0))
     unconverged = sum(cell.unconverged for cell in table.cells.values())
     assert format_table(table, "json").count('"unconverged": 1') == unconverged
 

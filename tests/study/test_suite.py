@@ -99,7 +99,7 @@ def test_the_figure_has_all_attacks_and_marks_those_that_could_not_act(study):
 
 def test_the_axis_holds_the_intervals_of_three_seeds(study):
     (axes,) = study.plot("test_rmse", where={"attack": "none", "screen": "average"}).axes
-    (low, _), (high, _) = axes.containers[0][2][0].get_segments()[0]
+    (low, _), (high, _) = axes.collections[0].get_segments()[0]
     assert axes.get_xlim()[0] < low < high < axes.get_xlim()[1]
 
 

@@ -35,8 +35,6 @@ PAPER_STYLE: Any = {"font.size": 8, "legend.fontsize": 7, "pdf.fonttype": 42}
 ALONE_LINE: Mapping[str, Any] = MappingProxyType(
     {"color": "black", "linestyle": "--", "linewidth": 1.1, "label": "learning alone"}
 )
-BAR_STYLE: Mapping[str, Any] = MappingProxyType({"linewidth": 0.8, "alpha": 0.45, "zorder": 1.5})
-"""The style of an interval, which lies pale behind its mean."""
 OFF_SCALE = "diverged or off the scale"
 _HOLLOW_LABEL = "no guarantee"
 _CAPTION_PREFIX = b"Figure. "

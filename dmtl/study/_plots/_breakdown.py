@@ -24,6 +24,7 @@ from dmtl.inputs.text import escape_controls
 from dmtl.planner.plan import plan_for_runner
 from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
+from dmtl.results.report.intervals import draw_bars, fit_bars
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT
 from dmtl.results.scores.formatting import wrap_to_terminal
@@ -132,6 +133,7 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         _draw_panel(axes, [record for record in records if record["panel"] == panel], records, grid.has_baseline)
         if metric in RATES:
             canvas.limit_to_rates(axes)
+        fit_bars(axes, (min(0.0, axes.get_ylim()[0]), 1.0 if metric in RATES else np.inf))
     canvas.add_legend(figure)
     notes = _list_notes(sweep, records, outcomes, doubts)
     text = "".join(f"{wrap_to_terminal(escape_controls(note), '  ')}\n" for note in notes)
@@ -338,7 +340,7 @@ def _draw_panel(axes: Axes, records: Records, all_records: Records, has_baseline
         marker = "osD^vPX"[index % 7]
         is_off = y > ceiling
         y[is_off] = top
-        axes.vlines(x[~is_off], (y - spread)[~is_off], (y + spread)[~is_off], style["color"], lw=0.7, alpha=0.5)
+        draw_bars(axes, x[~is_off], y[~is_off], spread[~is_off], style["color"])
         axes.plot(x, y, f"{marker}:", markevery=~is_off, mfc="white", **style)
         axes.plot(
             x[is_tolerated],

@@ -12,6 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.inputs.text import escape_controls, join_first_items
 from dmtl.results.report import _canvas as canvas
 from dmtl.results.report.figures import COLOURS, name_metric_for_axis
+from dmtl.results.report.intervals import draw_bars, fit_bars
 from dmtl.results.report.lettering import escape_label
 from dmtl.results.scores.formatting import format_number, shorten_name, wrap_to_terminal
 from dmtl.results.scores.logged import GAIN
@@ -65,8 +66,11 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
     figure, all_axes = canvas.make_panels(titles, canvas.WIDTHS[width or min(len(titles), 2)], 3.2, 2.6)
     rows = [["panel", "line", "tasks", "gain", "lose", "mean gain", "least gain"]]
     all_lines = [*dict.fromkeys(record["line"] for record in records)]
+    orders = _order_tasks(
+        records, {panel: next(iter(lines.values()))[0].settings.get("data") for panel, lines in panels.items()}
+    )
     for axes, panel in zip(all_axes, titles, strict=True):
-        _draw_panel(axes, [record for record in records if record["panel"] == panel], all_lines)
+        _draw_panel(axes, [record for record in records if record["panel"] == panel], all_lines, orders[panel])
         for line in all_lines:
             if means := [record["gain"] for record in records if (record["panel"], record["line"]) == (panel, line)]:
                 counts = len(means), sum(mean > 0 for mean in means), sum(not mean >= 0 for mean in means)
@@ -76,10 +80,14 @@ def draw_chart(sweep: Sweep, width: int) -> Chart:
         lows, highs = zip(*(axes.get_ylim() for axes in all_axes), strict=True)
         for axes in all_axes:
             axes.set_ylim(min(lows), max(highs))
+        for axes in all_axes[1:]:
+            axes.sharey(all_axes[0])
+    for axes in all_axes:
+        fit_bars(axes, (-np.inf, np.inf))
     canvas.add_legend(figure)
     notes = [
         "Each task's gain over learning alone on the same seeds, of which more is better. Tasks are sorted by their "
-        "median gain, and count on the seeds on which they are honest."
+        "median gain over all panels, and count on the seeds on which they are honest."
     ]
     if any(record["seeds"] > 2 for record in records):
         notes.append(f"Bars are 95 % intervals, for up to {MAX_TICK_LABELS} tasks with three seeds or more.")
@@ -114,12 +122,19 @@ def _measure_gains(runs: Sequence[Result], metric: str) -> Records:
     ]
 
 
-def _draw_panel(axes: Axes, records: Records, all_lines: Sequence[str]) -> None:
-    """Draw the gains of each line above the tasks, which all lines share."""
-    gains = defaultdict[str, list[float]](list)
+def _order_tasks(records: Records, data_by_panel: Mapping[str, str | None]) -> dict[str, list[str]]:
+    """Return the tasks of each panel by falling median gain. Panels with the same data have the same order."""
+    gains = defaultdict[str | None, dict[str, list[float]]](lambda: defaultdict(list))
     for record in records:
-        gains[record["task"]].append(record["gain"])
-    tasks = {task: index for index, task in enumerate(sorted(gains, key=lambda task: -np.median(gains[task])))}
+        gains[data_by_panel[record["panel"]]][record["task"]].append(record["gain"])
+    medians = {data: {task: np.median(values) for task, values in tasks.items()} for data, tasks in gains.items()}
+    orders = {data: sorted(tasks, key=tasks.__getitem__, reverse=True) for data, tasks in medians.items()}
+    return {panel: orders.get(data, []) for panel, data in data_by_panel.items()}
+
+
+def _draw_panel(axes: Axes, records: Records, all_lines: Sequence[str], order: Sequence[str]) -> None:
+    """Draw the gains of each line above the tasks, in that ``order``."""
+    tasks = {task: index for index, task in enumerate(order)}
     is_named = len(tasks) <= MAX_TICK_LABELS
     axes.axhline(0, **canvas.ALONE_LINE)
     bars = []
@@ -130,16 +145,16 @@ def _draw_panel(axes: Axes, records: Records, all_lines: Sequence[str]) -> None:
         colour = COLOURS[index % len(COLOURS)]
         style: dict[str, Any] = {"marker": "osD^vPX"[index % 7], "markersize": 3 if is_named else 1.5, "color": colour}
         axes.plot(x, y, linestyle="", label=escape_label(line) if points else "", **style)
-        bars.append((x[seeds > 2], (y - spread)[seeds > 2], (y + spread)[seeds > 2], colour))
+        bars.append((x[seeds > 2], y[seeds > 2], spread[seeds > 2], colour))
     for index in range(0, len(tasks), 2) if is_named else ():
         axes.axvspan(index - 0.5, index + 0.5, color="0.95", zorder=0, linewidth=0)
     axes.margins(x=0.01, y=0.1)
-    axes.set_ylim(axes.get_ylim())  # The means decide the scale, and the bars may exceed it.
+    axes.set_ylim(axes.get_ylim())  # The means decide the first scale.
     for bar in bars if is_named else ():
-        axes.vlines(*bar, **canvas.BAR_STYLE)
+        draw_bars(axes, *bar)
     labels = [escape_label(shorten_name(task.removeprefix("rank "), 14), task) for task in tasks if is_named]
     axes.set_xticks(range(len(labels)), labels, fontsize=6, rotation=90 if len("".join(labels)) > 30 else 0)
     axes.set_xlabel("task" if is_named else f"{len(tasks)} tasks")
     name = name_metric_for_axis(records[0]["metric"])
-    axes.set_ylabel(escape_label(name if records[0]["metric"] == GAIN else f"gain in {name}"))
+    axes.set_ylabel(escape_label(name if records[0]["metric"] == GAIN else f"gain in {name}") + "\n(higher is better)")
     canvas.style_axes(axes)

@@ -31,7 +31,7 @@ from dmtl.results.scores.metric import AUC, are_classes_rare
 from dmtl.results.scores.reader import Run
 from dmtl.results.storage.folder import open_atomically, to_json_value, translate_write_errors
 from dmtl.results.verdict.metrics import compute_series
-from dmtl.runtime._node_batches import States
+from dmtl.runtime._node_batches import States, get_round
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer, TrustLog
 from dmtl.runtime.runner import Runner
@@ -264,26 +264,29 @@ def _find_final_start(evaluation: Evaluation) -> int | None:
     return int(max(starts)) if min(starts) >= 0 else None
 
 
-def watch_final_run(runner: Runner, logs: Sequence[Observer]) -> None:
-    """Give the ``logs`` further evaluations of the final run of ``--tune``, from its start.
+def watch_final_run(runner: Runner) -> None:
+    """Let a runner in this process evaluate the final run of ``--tune`` more often, from its start.
 
     The usual evaluations spread over all trials, which leaves only a few of them to the final run.
     """
     config = runner.plan.config
-    backend = weakref.proxy(runner.backend)
-    interval = config.planning.trial_rounds and max(1, config.planning.trial_rounds // FINAL_EVALUATIONS)
+    weak_runner = weakref.proxy(runner)
+    length = config.planning.trial_rounds
+    interval = length and max(1, length // FINAL_EVALUATIONS)
+    earliest_start = config.rounds - length if length and not config.stop else 0
     start = None
 
     def watch(states: Sequence[NodeState]) -> None:
         nonlocal start
-        evaluation = Evaluation(backend.nodes, states)
-        start = _find_final_start(evaluation) if start is None else start
-        if start is not None and (evaluation.round == start or is_record_due(evaluation.round - start, interval, 0)):
-            for log in logs:
-                log.on_evaluation(evaluation)
+        round = get_round(states)
+        if start is None and round >= earliest_start:
+            start = _find_final_start(Evaluation(weak_runner.nodes, states))
+        is_due = start is not None and (round == start or is_record_due(round - start, interval, 0))
+        if is_due and not is_record_due(round, config.every, config.rounds):
+            weak_runner.evaluate(states)
 
     if config.tune and not config.curve_rows:  # Evaluations that need samples are too costly to add.
-        backend.watch = watch
+        runner.backend.watch = watch
 
 
 class MessageLog(TrustLog):

@@ -44,7 +44,7 @@ from dmtl.results.scores.logged import choose_score
 from dmtl.results.scores.metric import AUC, METRIC_SYNONYMS, METRICS, choose_default_metric
 from dmtl.results.scores.reader import RankRun, Run
 from dmtl.results.storage.folder import to_json_value
-from dmtl.study._figures import has_common_unit
+from dmtl.study._figures import add_direction, has_common_unit
 from dmtl.study._plots._task_order import order_members
 from dmtl.study._plots.course import MAX_DRAWN_FEATURES, MAX_DRAWN_RANKS, Course, Member, RedrawnCourse, align_curves
 from dmtl.study._plots.sources import Source, describe_redrawn_lines
@@ -231,7 +231,9 @@ def _draw_convergence(
         style_axes(axes)
         axes.set(
             xlabel=_AXIS_LABELS[x_quantity],
-            ylabel=_AXIS_LABELS.get(panel_metric, escape_label(name_metric_for_axis(panel_metric))),
+            ylabel=add_direction(
+                _AXIS_LABELS.get(panel_metric, escape_label(name_metric_for_axis(panel_metric))), panel_metric
+            ),
         )
         _scale_x_axis(axes, [points[x_quantity] for points in points_by_panel[panel].values()], x_quantity)
         if has_shared_scale and (position := axes.get_subplotspec()) and not position.is_first_col():

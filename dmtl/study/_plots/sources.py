@@ -153,7 +153,7 @@ class Source:
         log = CourseLog(plan, objective, metric == AUC)
         disagreement = DisagreementLog(plan)
         runner = Runner(plan, observers=[log, disagreement], progress=False)
-        watch_final_run(runner, [log, disagreement])
+        watch_final_run(runner)
         runner.run(judge=False)
         models = [model for _, model in sorted(log.models.items())]
         losses = [runner.nodes[rank].task.loss(model) for rank, model in sorted(log.models.items())]
