@@ -32,6 +32,7 @@ TEXTS = {
 ELSEWHERE = {
     "--transport async": "tests/mpi/test_async_run.py",
     "-- python train.py": "a script of the user: tests/cli/test_batch.py",
+    "--script 'train.py": "a script of the user: tests/study/test_scripts.py",
     "dmtl doctor --ranks 2": "the launcher and the library: tests/mpi/test_doctor.py",
     "--plot scaling": "runs on several processes: tests/study/test_scaling.py",
     "dmtl rejoin": "a rank that joins a running network: tests/mpi/test_return.py",

@@ -11,7 +11,7 @@ import pytest
 from tests.support.commands import dmtl
 from tests.support.pages import CHINESE, MNIST_TUTORIAL, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
-LONG = ("pytorch-loop",)
+LONG = ("pytorch-loop", "language-model")
 """tutorials that take a minute or more"""
 
 

@@ -115,3 +115,11 @@ def test_a_wrong_script_is_refused_before_any_run(script, message):
     done = dmtl("study", "--script", script, "--over", "lr=1", "--ranks", "2")
     assert (done.code, message in " ".join(done.stderr.split())) == (2, True)
     assert sorted(os.listdir()) == ["code"]
+
+
+@pytest.mark.parametrize("is_mixed", [True, False])
+def test_a_run_that_reads_classes_as_a_regression_points_to_scripts(is_mixed):
+    rows = [(task, row, row % 2 if is_mixed and task == "b" else row / 7) for task in "ab" for row in range(30)]
+    Path("table.csv").write_text("task,x,y\n" + "".join(f"{task},{x},{y}\n" for task, x, y in rows))
+    done = dmtl("run", "--data", "table.csv", "--target", "y", "--task", "task", "--algorithm", "local")
+    assert (done.code, "'b' look like classes" in done.stderr, "--script" in done.stderr) == (0, is_mixed, is_mixed)

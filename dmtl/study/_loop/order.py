@@ -43,6 +43,8 @@ class Order:
     """The settings that the run must not have."""
     method: Any
     ranks: int
+    process_rank: int | None = None
+    """The MPI rank of this process, or None if it has all ranks."""
     peers: dict[int, Peer] = field(default_factory=dict)
     """The peers of this process, by rank."""
     run_warnings: list[str] = field(default_factory=list)
@@ -57,7 +59,9 @@ class Order:
         return settings
 
     def add_peer(self, peer: Peer) -> None:
-        """Keep a peer for its results, or raise ConfigError if its rank has joined before."""
+        """Keep a peer for its results, or raise ConfigError unless it is the only one of its rank."""
+        if peer.size != self.ranks or self.process_rank not in (None, peer.rank):
+            raise ConfigError("the loop starts ranks itself. In a study it calls dmtl.join, and not dmtl.spawn.")
         if self.peers.setdefault(peer.rank, peer) is not peer:
             raise ConfigError("a rank has called dmtl.join twice. In a study, each rank joins once.")
 

@@ -15,6 +15,8 @@ from dmtl.runtime.backend import AgreedError
 from dmtl.study._loop.order import Order, explain_error
 from dmtl.study._single_run import Done
 
+PROGRAM = f"from {__name__} import main; main()"
+"""The code that starts a rank. As the module ``__main__`` its frames would pass for the user's in a traceback."""
 ORDER_FILE = "order"
 """The pickled order, with the words of the script."""
 BEGUN_FILE = "begun"
@@ -42,9 +44,12 @@ def _write(path: Path, content: object) -> None:
     partial_file.replace(path)
 
 
-def _main(folder: Path) -> None:
+def main() -> None:
+    """Run the script, and store its results or its error."""
+    folder = Path(sys.argv[1])
     rank = detect_launcher().rank
     order, sys.argv = pickle.loads((folder / ORDER_FILE).read_bytes())  # The user's own study wrote it.
+    order.process_rank = rank
     sys.path.insert(0, os.path.dirname(os.path.realpath(sys.argv[0])))
     (folder / BEGUN_FILE).touch()
     try:
@@ -54,7 +59,3 @@ def _main(folder: Path) -> None:
         traceback.print_exc()
         sys.stdout.flush()
         os._exit(1)  # An orderly exit would wait for the other ranks, whereas now mpirun ends them.
-
-
-if __name__ == "__main__":
-    _main(Path(sys.argv[1]))

@@ -33,7 +33,7 @@ from dmtl.results.storage.folder import translate_write_errors
 from dmtl.study._loop.cells import get_method
 from dmtl.study._loop.definition import StudiedLoop
 from dmtl.study._loop.order import Order, explain_error
-from dmtl.study._loop.rank import BEGUN_FILE, ERROR_FILE, ORDER_FILE, RESULT_FILE
+from dmtl.study._loop.rank import BEGUN_FILE, ERROR_FILE, ORDER_FILE, PROGRAM, RESULT_FILE
 from dmtl.study._plots.course import read_course
 from dmtl.study._single_run import RESTART_ADVICE, Done, Run
 
@@ -115,7 +115,7 @@ def _run_script(words: Sequence[str], order: Order, output: Path, seconds: float
         (folder / ORDER_FILE).write_bytes(pickle.dumps((order, [*words])))
         file.write(f"{shlex.join(words)}\n")
         file.flush()
-        command = build_mpirun_command(order.ranks, ["-m", "dmtl.study._loop.rank", name], outlives_ranks=False)
+        command = build_mpirun_command(order.ranks, ["-c", PROGRAM, name], outlives_ranks=False)
         hint = f"Its output is in {output}."
         try:
             code = run_job(command, _DEFAULT_VARIABLES | build_job_environment(), file, seconds or None).returncode
