@@ -248,7 +248,9 @@ class TestOnlyOnAGpu:
         expected = spawn(partial(train, device, method="auto"), EVERY_RANK)
         np.testing.assert_array_equal(stack(spawn(train_in_a_stream, EVERY_RANK)), stack(expected))
 
-    def test_a_full_gpu_makes_a_rank_stream(self, device, caplog):
+    def test_a_full_gpu_makes_a_rank_stream(self, device, caplog, monkeypatch):
+        monkeypatch.setenv("DMTL_ON_DEVICE", "1")
+
         def average():
             with dmtl.join(screen="median") as peer:
                 return peer.average(torch.full((2**23,), float(peer.rank), device=device), kind="model")[-1].item()
