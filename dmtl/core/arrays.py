@@ -20,6 +20,8 @@ Numbers = TypeVar("Numbers", bound=np.generic)
 Item = TypeVar("Item")
 Key = TypeVar("Key")
 
+LARGEST_VALUE = 1e100
+"""The largest size of a number in the user's data. Sums of squares of larger ones may overflow after scaling."""
 _MAX_UNSPLIT_ENTRIES = 2**18
 """Every table that a batch of nodes can hold is smaller, so a batch and a single node add in the same order."""
 _BLOCK_ENTRIES = 2**14
@@ -52,3 +54,9 @@ def group_by(items: Iterable[Item], get_key: Callable[[Item], Key]) -> dict[Key,
     for item in items:
         groups.setdefault(get_key(item), []).append(item)
     return groups
+
+
+def find_huge_values(values: NDArray[Any]) -> Mask:
+    """Return which ``values`` are infinite or exceed ``LARGEST_VALUE`` in size. NaN is not among them."""
+    limit = np.float64(LARGEST_VALUE)  # A Python number would be cast to the type of the values.
+    return (values > limit) | (values < -limit)

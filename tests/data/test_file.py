@@ -49,7 +49,7 @@ def load(path: Path, **settings_: Any) -> Pool:
     return File(str(path), **settings_).load(1, 0)
 
 
-finite = st.floats(-1e300, 1e300, width=64)
+finite = st.floats(-1e100, 1e100, width=64)
 names = st.text(st.characters(codec="ascii", categories=["Lu", "Ll"]), min_size=3, max_size=6).filter(
     lambda s: s.lower() not in {"nan", "null", "none", "inf", "true", "false", "infinity"}
 )

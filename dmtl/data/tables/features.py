@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import group_by
+from dmtl.core.arrays import LARGEST_VALUE, Mask, find_huge_values, group_by
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import get_stored_entries, is_sparse, replace_entries, to_csr
@@ -154,7 +154,7 @@ def _read_feature_array(table: Table, schema: Schema, options: ReadOptions, note
     else:
         x = np.ascontiguousarray(blank_gap_codes(x, options))
     numbers = get_stored_entries(x) if x.dtype.kind == "f" else np.zeros(0)  # Whole numbers are finite.
-    is_invalid = np.isinf(numbers) if options.fill else ~np.isfinite(numbers)
+    is_invalid = _find_invalid_numbers(numbers, options)
     if is_invalid.any():
         index = int(is_invalid.argmax())
         if is_sparse(x):
@@ -177,7 +177,7 @@ def _read_finite_numbers(table: Table, name: str, options: ReadOptions) -> NDArr
     """Return a column as finite numbers, with NaN for missing values if the options allow them."""
     numbers = as_numbers(table, name, options)
     column = table.columns[name]
-    is_invalid = np.isinf(numbers) if options.fill else ~np.isfinite(numbers)
+    is_invalid = _find_invalid_numbers(numbers, options)
     if is_invalid.any():
         row = int(is_invalid.argmax())
         raise _make_non_finite_error(
@@ -186,14 +186,20 @@ def _read_finite_numbers(table: Table, name: str, options: ReadOptions) -> NDArr
     return numbers
 
 
+def _find_invalid_numbers(numbers: NDArray[Any], options: ReadOptions) -> Mask:
+    """Return which numbers are too large to compute with, or are missing although the options fill no gaps."""
+    is_huge = find_huge_values(numbers)
+    return is_huge if options.fill else is_huge | np.isnan(numbers)
+
+
 def _make_non_finite_error(table: Table, name: str, row: int, cell: str, is_missing: bool) -> ConfigError:
-    advice = ". Correct it or remove the row."
+    advice = f". Correct it or remove the row: numbers may be up to {LARGEST_VALUE:g} in size."
     if is_missing:
         advice = ", no value. Fill it in" + advise("data.missing", "mean", ", or give {}") + "."
     location = table.locate(name, row)
     return TableError(
         f"{location} is {cell[:60] or 'empty'}" + advice,
-        f"{location} is {'a gap' if is_missing else 'infinite'}" + advice,
+        f"{location} is {'a gap' if is_missing else 'too large'}" + advice,
     )
 
 

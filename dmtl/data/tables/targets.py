@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 
 from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core.arrays import LARGEST_VALUE, find_huge_values
 from dmtl.core.types import Mask, Vec
 from dmtl.data.tables._categories import check_spellings, has_quantities, is_likely_text
 from dmtl.data.tables._sources import Sources
@@ -404,10 +405,12 @@ def _get_class_limit(is_text: bool, target_options: Asked) -> int:
 
 
 def _read_column(table: Table, name: str, options: ReadOptions, as_text: bool) -> Any:
-    """Return a target as text or as numbers; raise ConfigError if a value is infinite, or missing but required."""
+    """Return a target as text or as numbers; raise ConfigError if a value is too large, or missing but required."""
     column: Any = as_names(table, name, options) if as_text else as_numbers(table, name, options)
-    if not as_text and np.isinf(column).any():
-        raise TableError(f"{table.locate(name, int(np.isinf(column).argmax()))} is infinite. Give a finite number.")
+    if not as_text and (is_huge := find_huge_values(column)).any():
+        row = int(is_huge.argmax())
+        fault = "infinite" if np.isinf(column[row]) else "too large"
+        raise TableError(f"{table.locate(name, row)} is {fault}. Give a number of up to {LARGEST_VALUE:g} in size.")
     if len(options.targets) == 1 and not options.fill and (gaps := _find_gaps(column)).any():
         row = int(gaps.argmax())
         cell = Text.from_column(table.columns[name][row : row + 1]).get_cell(0)
