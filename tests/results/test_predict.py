@@ -129,3 +129,17 @@ def test_a_name_is_drawn_with_a_font_that_has_it_or_as_a_number():
             warnings.simplefilter("always")  # A change of the filters makes Python forget its warnings.
             assert escape_label("\U000e0fff", 3) == "3"
     assert ["no installed font" in str(warning.message) for warning in caught] == [True]
+
+
+def test_a_code_that_lost_its_zeros_is_refused_with_the_fitted_spelling():
+    rng = np.random.default_rng(0)
+    frame = pandas.DataFrame({"site": np.repeat(["01", "04", "17", "20"], 10), "x": rng.normal(size=40)})
+    frame["y"] = frame.x + rng.normal(size=40)
+    model = dmtl.fit(frame, "y", task="site", folds=0)
+    for site, spelling in ((1, "01"), (4.0, "04"), ("017", "17")):
+        with pytest.raises(dmtl.ConfigError, match=f"but it has '{spelling}'"):
+            model.predict(pandas.DataFrame({"site": [site], "x": [0.5]}))
+    with pytest.raises(dmtl.ConfigError, match="but it has '01'"):
+        model.adapt(frame[:10].assign(site="1"))
+    with pytest.warns(UserWarning, match="not in the run"):
+        model.predict(pandas.DataFrame({"site": ["2"], "x": [0.5]}))

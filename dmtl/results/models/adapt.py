@@ -28,6 +28,7 @@ from dmtl.planner.common.stored_inference import OwnPosterior, Population
 from dmtl.results.models.count_limits import record_count_limits
 from dmtl.results.models.evaluate import prepare_model_inputs
 from dmtl.results.models.extrapolation import record_training_moments
+from dmtl.results.models.model_choice import refuse_other_zeros
 from dmtl.results.models.model_file import pack_arrays
 from dmtl.results.models.new_rows import parse_file_spec
 from dmtl.results.models.new_tasks import build_population_model, find_largest_population
@@ -68,6 +69,8 @@ def adapt_to_rows(
             f"task {existing_task!r} was in the run, so its rows would count twice. "
             "Give new tasks only, or fit all again."
         )
+    for name in names:
+        refuse_other_zeros(name, {*population.names, *models})
     prior = build_population_model(model, population)
     inputs = prepare_model_inputs(prior, pool.x, lambda row: f"row {row + 1}")
     pool = replace(pool, x=inputs, y=(pool.y - facts.level) / facts.unit, classes=facts.classes)

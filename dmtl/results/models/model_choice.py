@@ -48,6 +48,19 @@ def list_names(names: Iterable[str], max_names: int = 10) -> str:
     return escape_controls(join_first_items([*names], max_names))
 
 
+def refuse_other_zeros(task: str, known_tasks: Iterable[str]) -> None:
+    """Raise ConfigError if a new ``task`` is a known code but for its leading zeros, which spreadsheets drop."""
+    from dmtl.data.tables.table import normalise_task_name  # Runs that predict nothing need not load it.
+
+    code = normalise_task_name(task)
+    for name in sorted(known_tasks) if code.isdecimal() else ():
+        if name.isdecimal() and name.lstrip("0") == code.lstrip("0"):
+            raise ConfigError(
+                f"the run has no task {task!r}, but it has {name!r}. Spell it so, and keep its column as text. "
+                "If it is a new task, give it another name."
+            )
+
+
 class ModelChoice:
     """Chooses the model for a task among those of one folder, which may hold only some tasks of its run."""
 
@@ -69,6 +82,8 @@ class ModelChoice:
             raise ConfigError(
                 f"the model of task {task!r} is in the folder of that site. This folder has: {list_names(models)}."
             )
+        if self._population_fallback or not self._common_model:
+            refuse_other_zeros(task, self.names)
         if task and self._population_fallback and self._facts.ranks != 1:
             return self._population_fallback.model
         if self._common_model:
