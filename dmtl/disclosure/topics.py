@@ -107,6 +107,12 @@ SENT_BEFORE_ROUND_0 = (
         ("shares a summary", "seal of the summary", "seal of the record"),
     ),
     Item(
+        "summaries",
+        "For each feature, the number of summarised rows that differ from its usual value, or that all are left out.",
+        True,
+        ("rows behind each effect",),
+    ),
+    Item(
         "`dmtl fit`",
         "For least squares, the sums over the training rows of each fold, to fit one model for all sites. Which folds "
         "the site has.",
@@ -170,9 +176,12 @@ SENT_BEFORE_ROUND_0 = (
     Item(
         "one table that all processes have",
         "**Rows.** Each process parses a share and passes it on, after all have proved by a hash that they have the "
-        "same table of several tasks. Bundled data are shared likewise.",
+        "same table of several tasks. Bundled data are shared likewise. With groups, 16 hashes of rows of a task.",
         False,
-        ("tasks of each share", "proof of the table", "rows of the table", "table", "sums of the rows"),
+        (
+            *("tasks of each share", "proof of the table", "rows of the table", "table", "sums of the rows"),
+            "sketch of the rows",
+        ),
     ),
 )
 

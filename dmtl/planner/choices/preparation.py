@@ -18,7 +18,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
 from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
-from dmtl.data._shared_rows import has_shared_rows
+from dmtl.data._shared_rows import has_shared_groups, has_shared_rows
 from dmtl.data.collective import Collective
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph
@@ -168,16 +168,21 @@ def _decide_shared_rows(log: DecisionLog, data: Rows) -> DecisionLog:
     They do, unless the settings of a stored run say otherwise, which earns a warning if test rows are drawn.
     """
     request = log.request
-    # A source whose tasks can be read one by one has no row in two tasks, and no process could detect one.
-    if data.local_rows_only or not has_shared_rows(data.pool) or make_from_spec("data", request.data).splits:
+    if data.local_rows_only:  # The reader has taken the whole table if its tasks may share rows.
+        is_shared = False
+    elif data.pool.has_groups and make_from_spec("data", request.data).splits:
+        is_shared = has_shared_groups(data.pool, data.rows)
+    else:
+        is_shared = has_shared_rows(data.pool) and not make_from_spec("data", request.data).splits
+    if not is_shared:
         return log.set_without_record(shared_rows=None)
     if request.shared_rows == "together" or not request.shared_rows:
         return log.decide("shared_rows", "together", "tasks have the same rows, so they share their test rows.")
     if not request.test or data.pool.test is not None:
         return log
     warning = (
-        "tasks have the same rows, and each draws its own test rows, as up to release 0.5.0. Neighbours train on them, "
-        "so test errors are too low. Start a new run to correct that."
+        "tasks have the same rows, and each draws its own test rows, as in an earlier release. Neighbours train on "
+        "them, so test errors are too low. Start a new run to correct that."
     )
     return log.decide("shared_rows", request.shared_rows, warning, Notice.WARNING)
 

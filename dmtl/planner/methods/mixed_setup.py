@@ -48,7 +48,9 @@ from dmtl.planner.checked_run import Plan, apply_decisions, gather_facts, get_da
 from dmtl.planner.common.stored_inference import describe_coding
 from dmtl.planner.defence.false_models import compute_false_shifts
 from dmtl.planner.draft import Draft
+from dmtl.planner.methods.effect_rows import describe_removed_rows
 from dmtl.planner.methods.row_subsets import fit_pooled_models, make_subsets
+from dmtl.planner.methods.shared_errors import estimate_error_correlation
 from dmtl.planner.methods.summed_rows import choose_summed_rows
 from dmtl.planner.refinements.rounds import decide_relay_rounds
 from dmtl.planner.screening.powerless import can_seal_lie
@@ -228,6 +230,7 @@ def _add_gossip(
         has_filled_gaps=any(has_gaps for _, has_gaps, _ in _gather_sharing_flags(plan, design)),
         has_rare_outcomes=any(is_rare for *_, is_rare in _gather_sharing_flags(plan, design)),
         deciding_tasks=_list_deciding_tasks(plan, design),
+        error_correlation=estimate_error_correlation(plan, design) if config.shared_rows else 0.0,
     )
     if selection.count >= FEWEST_SAMPLED:
         # This is two standard deviations of the share that a fifth of all ranks has in the sample.
@@ -256,6 +259,10 @@ def _add_gossip(
         reason = f"the population is fitted to a random sample of {selection.count:,} of the {links.size:,} tasks"
         reason += advise("algorithm", f"auto:nearest={links.size}", " ({} takes all)") + "."
         log = log.decide(METHOD_PREFIX + "nearest", 0, reason, Notice.NOTE)
+    has_effects = design.coding and design.coding.means and not sample_size  # Nobody reads those of a twin.
+    find_rows = partial(_find_summed_rows, plan, design=design)
+    if design.hides_rows and has_effects and (reason := describe_removed_rows(plan, find_rows)):
+        log = log.decide("data.min_count", plan.pool.min_count, reason, Notice.NOTE)
     algorithm = Gossip(Session(codec, schedule, selection))
     setup = partial(_summarise_and_seal, has_complete_subset=has_complete_subset, folds=method.validation_folds)
     return apply_decisions(plan, log, algorithm=algorithm, setup=setup), needed_rounds

@@ -18,6 +18,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
+from dmtl.data._shared_rows import have_common_hash, sketch_rows
 from dmtl.data.collective import ROWS, Collective, OwnRanks
 from dmtl.data.partition import check_task_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
@@ -110,11 +111,13 @@ def read_rows(
     generator: GraphGenerator,
     collective: Collective | None,
     rank_order: str,
+    needs_whole_table: bool = False,
 ) -> Rows:
     """Read the rows of this process, assign them to ranks, and choose the loss.
 
     With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``make_graph``
-    makes the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job.
+    makes the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job, each
+    of which reads only its own rows if it can, unless it ``needs_whole_table``.
     """
     data: Data = make_from_spec("data", config.data)
     if collective:
@@ -156,7 +159,7 @@ def read_rows(
     is_generated = _is_generated_separately(data, config, ranks)
     if collective and is_generated:
         check_task_count(cast(Synthetic, data).tasks or ranks, ranks)
-    is_separable = (data.splits or is_generated) and _can_read_separately(config)
+    is_separable = (data.splits or is_generated) and _can_read_separately(config) and not needs_whole_table
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
     own_ranks = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
     local_rows_only = bool(own_ranks)
@@ -181,6 +184,8 @@ def read_rows(
         rows = [np.arange(0)] * ranks
         for rank in own_ranks.ranks:
             rows[rank] = rows_by_task[starts[rank] : starts[rank + 1]]
+        if _may_share_groups(pool, rows, own_ranks):
+            return read_rows(config, method, ranks, make_graph, generator, collective, rank_order, True)
         sends_step_count = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
         needs_row_count = config.stream or sends_step_count
         max_rows = max(own_ranks.ask("number of rows", lambda rank: len(rows[rank]), int)) if needs_row_count else 0
@@ -364,6 +369,13 @@ def _can_read_separately(config: Config) -> bool:
     is_omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in walk_attacks(attack))
     copies_rows = any(type(poison).source is not Poison.source for poison in poisons if poison)
     return config.partition in (None, NATURAL) and not (is_omniscient or copies_rows)
+
+
+def _may_share_groups(pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks) -> bool:
+    """Return whether tasks of a table that every process can read may measure the same groups. It is collective."""
+    if not (pool.has_groups and own_ranks.has_whole_table):
+        return False
+    return have_common_hash(own_ranks.ask("sketch of the rows", lambda rank: sketch_rows(pool, rows[rank]), list[int]))
 
 
 def _warn_of_untested_ranks(

@@ -1,0 +1,71 @@
+"""Long tables whose tasks are several measures of the same people."""
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import dmtl
+from dmtl.planner.methods.folds import assign_folds
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
+
+PEOPLE, MEASURES = 200, 6
+
+
+def write_measures(path, correlation, has_classes=False):
+    """Write measures with equal slopes, and return the features (people, 3) and the targets (people, measures)."""
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(PEOPLE, 3)).round(3)
+    errors = correlation**0.5 * rng.normal(size=(PEOPLE, 1))
+    y = 0.5 * x[:, :1] + errors + (1 - correlation) ** 0.5 * rng.normal(size=(PEOPLE, MEASURES))
+    y = 1 * (y > 0) if has_classes else y
+    frames = (pd.DataFrame(x).add_prefix("x").assign(measure=f"m{k}", y=y[:, k]) for k in range(MEASURES))
+    pd.concat(frames).to_csv(path, index_label="person")
+    return x, y
+
+
+def fit(path, **options):
+    return dmtl.fit(f"{path},group=person", "y", task="measure", **{"folds": 0, **options})
+
+
+@pytest.mark.parametrize("options", [{}, {"random": "1", "robust": False}])
+@pytest.mark.parametrize("correlation", [0.0, 0.4, 0.9])
+def test_errors_are_those_of_a_regression_on_each_persons_mean(tmp_path, correlation, options):
+    x, y = write_measures(tmp_path / "long.csv", correlation)
+    rows = np.column_stack((x, np.ones(PEOPLE)))
+    noise = np.linalg.lstsq(rows, y.mean(axis=1))[1][0] / (PEOPLE - 4)
+    expected = np.sqrt(noise * np.diagonal(np.linalg.inv(rows.T @ rows)))[:3]
+    summary = fit(tmp_path / "long.csv", **options).summary()
+    assert np.mean([effect.se for effect in summary.effects[1:]] / expected) == pytest.approx(1, abs=0.15)
+    for effect, error, task_effect in zip(summary.effects[1:], expected, summary.tasks[0].effects[1:], strict=True):
+        assert not effect.certified or effect.certified.low < effect.low < effect.high < effect.certified.high
+        assert task_effect.se > correlation**0.5 * 0.9 * error
+
+
+def test_copies_of_a_class_say_no_more_than_one_of_them(tmp_path):
+    write_measures(tmp_path / "long.csv", 1.0, has_classes=True)
+    table = pd.read_csv(tmp_path / "long.csv")
+    single = dmtl.fit(table[table.measure == "m0"].drop(columns="person"), "y", task="measure", folds=0).effects
+    assert fit(tmp_path / "long.csv").effects.se[1:].to_numpy() == pytest.approx(single.se[1:].to_numpy(), rel=0.15)
+
+
+def test_a_person_has_one_fold_in_all_measures(tmp_path):
+    write_measures(tmp_path / "long.csv", 0.5)
+    run = plan(parse_config({"data": f"{tmp_path / 'long.csv'},task=measure,group=person", "test": 0}))
+    assert pd.Series(assign_folds(run, 5)).groupby(run.pool.group).nunique().max() == 1
+
+
+def test_sites_that_only_number_their_patients_alike_share_no_rows(tmp_path):
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame(rng.integers(2, size=(200, 3))).add_prefix("x").assign(y=rng.normal(size=200))
+    table.assign(task=np.arange(200) // 50, person=np.arange(200) % 50).to_csv(tmp_path / "sites.csv", index=False)
+    assert plan(parse_config({"data": f"{tmp_path / 'sites.csv'},group=person"})).config.shared_rows is None
+
+
+def test_mpi_processes_find_the_same_people_and_get_the_summary_of_one_process(shared_job, tmp_path):
+    write_measures(tmp_path / "long.csv", 0.8)
+    options = ("--target", "y", "--task", "measure", "--folds", "2", "--out", str(tmp_path / "model"))
+    shared_job(2, "fit", f"{tmp_path / 'long.csv'},group=person", *options)
+    summary, expected = dmtl.load(tmp_path / "model").summary(), fit(tmp_path / "long.csv", folds=2).summary()
+    assert summary.effects == expected.effects
+    assert summary.validation.scores[0].model == expected.validation.scores[0].model
