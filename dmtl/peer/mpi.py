@@ -12,7 +12,7 @@ from datetime import datetime
 from time import time_ns
 from typing import Any
 
-from dmtl.core.errors import DivergedError
+from dmtl.core.errors import DivergedError, ResultsError
 from dmtl.core.node import NodeState
 from dmtl.mpi.launchers import get_local_rank
 from dmtl.mpi.loop_backend import LoopBackend
@@ -31,6 +31,7 @@ from dmtl.results.storage.resumed_loops import mark_finished
 from dmtl.runtime._resources import count_cores
 from dmtl.runtime.abilities import OWN_LOOP
 from dmtl.runtime.backend import AgreedError
+from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.failures import is_fault_tolerant
 from dmtl.runtime.memory import keep_freed_memory
 from dmtl.runtime.observers import Warner, issue_warnings
@@ -145,8 +146,19 @@ class MpiPeerBackend:
             with self._runner as runner:
                 runner.evaluate(runner.states)  # Write the metrics logged since the last exchange.
                 runner.finish()
+            self._loop.on_log = self._write_late_metrics
             if not runner.round:
                 self._warn_if_alone()
+
+    def _write_late_metrics(self) -> None:
+        """Add the metrics of the final model to the closed log, or warn if that is no longer possible."""
+        runner = self._runner
+        assert runner is not None
+        assert runner.files is not None
+        try:
+            runner.files.add_late_evaluation(Evaluation(runner.nodes, runner.states))
+        except ResultsError as error:  # The training is complete, and the script may still have to save its model.
+            issue_warnings([f"the last metrics are not in the log: {error}"])
 
     def _warn_if_alone(self) -> None:
         """Warn on rank 0 that no rank has exchanged, unless the run was resumed and so logs in a subfolder."""

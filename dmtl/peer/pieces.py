@@ -60,6 +60,8 @@ class Loop:
         """For each metric, the number of exchanges that preceded its last value."""
         self.has_new_metrics = True
         """Whether any metrics were logged since the last evaluation."""
+        self.on_log: Callable[[], None] = lambda: None
+        """Called after new metrics. A backend sets it once no exchange will write them."""
         self.following: dict[str, float] = {}
         """The metrics with which 'auto' reports how far the rank has followed its neighbours."""
         self.bytes_sent = 0

@@ -1,6 +1,7 @@
 """Studies of the user's script, on real MPI ranks."""
 
 import csv
+import json
 import os
 import runpy
 from functools import partial
@@ -56,6 +57,10 @@ def test_a_crash_fails_one_run_and_keeps_its_output_and_the_resumed_parts_have_t
     done = dmtl(*STUDY, "--jobs", "1", "--out", "study", "--resume")
     assert (done.code, "2 runs, 1 of them done" in done.stderr) == (0, True)
     rows = [*csv.DictReader(Path("study/results.csv").read_text().splitlines())]
+    report = dmtl("report", f"study/{rows[0]['folder']}/run", "--json")  # Its score was logged after the block.
+    (score,) = json.loads(report.stdout)["runs"][0]["logged_scores"]
+    assert (score["mean"], report.stderr) == (pytest.approx(sum(float(row["test_mse"]) for row in rows) / 2), "")
+    assert "ended" in dmtl("watch", f"study/{rows[0]['folder']}/run", "--once").stdout
     monkeypatch.syspath_prepend("code")
     train = runpy.run_path("code/train.py")["train"]
     assert [float(row["test_mse"]) for row in rows] == spawn(partial(train, 0, 0.5), ranks=2)

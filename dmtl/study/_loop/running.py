@@ -11,8 +11,7 @@ import pickle
 import shlex
 import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
-from dataclasses import replace
+from contextlib import ExitStack
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -20,15 +19,13 @@ from tempfile import TemporaryDirectory
 from time import perf_counter
 from typing import Any
 
-import numpy as np
-
-from dmtl.core.errors import ConfigError, DmtlError, TransportError
+from dmtl.core.errors import ConfigError, ResultsError, TransportError
 from dmtl.data.optional import import_optional_module
 from dmtl.inputs.kinds import Kind, find_kind, tag_sentence
 from dmtl.mpi.local_job import build_job_environment, build_mpirun_command, run_job
 from dmtl.peer.spawn import spawn
 from dmtl.results.scores.logged import choose_score
-from dmtl.results.scores.reader import RankRun, read_run
+from dmtl.results.scores.reader import read_run
 from dmtl.results.storage.folder import translate_write_errors
 from dmtl.study._loop.cells import get_method
 from dmtl.study._loop.definition import StudiedLoop
@@ -69,7 +66,7 @@ def run_loop(loop: StudiedLoop, key: str, raw_config: Mapping[str, Any], study: 
         facts = {"seconds": perf_counter() - start_time, "folder": f"{OUTPUT_FOLDER}/{folder.name}"}
         run = _join_ranks(key, outcome, facts)
         if study:
-            _store_course(run, folder / _RUN_FOLDER, study)
+            _store_course(key, folder / _RUN_FOLDER, study)
         return _check_scores(run)
 
 
@@ -161,19 +158,10 @@ def _check_scores(run: Done) -> Done:
     return run
 
 
-def _store_course(run: Done, folder: Path, study: Path) -> None:
-    """Store the curves of a run that has a log. They end in its results, which a closed log may have missed."""
-
-    def add_results(rank: RankRun) -> RankRun:
-        table = dict(rank.table)
-        for name, value in run.rows[rank.rank].items():
-            if isinstance(value, float) and name != "seconds" and len(table.get("round", ())):
-                table[name] = np.append(table.get(name, np.full(len(table["round"]), np.nan))[:-1], value)
-        return replace(rank, table=table)
-
-    course = None
-    with suppress(DmtlError):
-        log = read_run(folder)
-        course = read_course(replace(log, ranks=tuple(map(add_results, log.ranks))))
-    if course:
-        course.write(study, run.key)
+def _store_course(key: str, folder: Path, study: Path) -> None:
+    """Store the curves of the run in a ``folder``. A loop that never exchanges has none."""
+    try:
+        course = read_course(read_run(folder))
+    except ResultsError:
+        return
+    course.write(study, key)
