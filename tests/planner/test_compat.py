@@ -56,7 +56,7 @@ REFUSED = [
     ({"algorithm": "mocha", "stop": "gap=1", "link": "drop=0.1"}, "--stop drop=0.1"),
     # --compress
     ({"algorithm": "joint-sparse", "compressor": "top-k"}, "joint-sparse top-k --compress diffusion"),
-    ({"algorithm": "laplacian", "compressor": "top-k:gamma=0.5"}, "laplacian gamma"),
+    ({"algorithm": "laplacian", "compressor": "top-k:gamma=0.5"}, "adaptive-gossip gamma"),
     ({"algorithm": "diffusion", "compressor": "top-k", "link": "drop=0.1"}, "top-k drop=0.1 bfloat16"),
     ({"algorithm": "dada", "compressor": "bfloat16"}, "dada --compress diffusion"),
     # method and task

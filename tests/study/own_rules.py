@@ -81,3 +81,7 @@ class Gossip(dmtl.Algorithm):
     def step(self, state, inbox, mix, task, view):
         x = (mix() + inbox.messages[0, 0]) / 2 if self.is_careless else mix()
         return State(x, x - self.step_size * task.grad(x, view.batch(1)))
+
+
+class UndeclaredGossip(Gossip):
+    consensus = False

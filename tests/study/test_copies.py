@@ -103,7 +103,8 @@ def test_the_budget_that_the_note_advises_makes_open_budgets_equal(tmp_path):
 
 def test_the_step_that_the_note_advises_makes_a_method_equal_to_its_copy():
     options = {"data": "digits", "ranks": 10, "byzantine": 2, "rounds": 2, "screen": "median"}
-    is_equal, notes = study("algorithm", ["diffusion", f"{OWN}Gossip"], **options)
+    assert study("algorithm", ["diffusion", f"{OWN}Gossip"], **options)[0]
+    is_equal, notes = study("algorithm", ["diffusion", f"{OWN}UndeclaredGossip"], **options)
     assert not is_equal
     advice = re.search(r"values of --over, as in (\S+) and (\S+)\.", notes).groups()
     is_equal, notes = study("algorithm", [*advice], **options)

@@ -49,7 +49,7 @@ def test_a_coupled_method_of_the_user_arrives_on_own_graphs_behind_an_own_screen
     monkeypatch.syspath_prepend(tmp_path)
     own = import_module("own_gap_rules")
     graphs = {"path": nx.path_graph(4), "star": nx.star_graph(3)}
-    options = SMALL | {"algorithm": own.OwnLaplacian(), "screen": own.weighted_mean, "seeds": 2}
+    options = SMALL | {"algorithm": own.OwnLaplacian(solver="gradient"), "screen": own.weighted_mean, "seeds": 2}
     study = package.run_study({"topology": graphs}, rounds=80, **options)
     table = study.summary("bytes", kind="spectral-gap")
     assert table[["graph", "arrived"]].to_numpy().tolist() == [["path", 2], ["star", 2]]
@@ -61,7 +61,7 @@ def test_a_coupled_method_of_the_user_arrives_on_own_graphs_behind_an_own_screen
 def test_runs_without_a_minimiser_are_left_out_with_advice():
     study = package.run_study({"topology": ["ring"], "algorithm": ["laplacian:strength=auto", "local"]}, **SMALL)
     notes = " ".join(study.summary(kind="spectral-gap").attrs["notes"])
-    assert "minimises no objective" in notes
+    assert "no minimiser is known for adaptive-gossip" in notes
     assert "methods such as pdmm" in notes
     assert "A gap or cost of 0 is not drawn" in notes
     with pytest.raises(package.ConfigError, match="would be empty"):

@@ -8,11 +8,11 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core.checks import check_at_least, check_positive_share
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 WINDOW = 5

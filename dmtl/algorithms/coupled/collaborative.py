@@ -12,11 +12,11 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
-from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
 from dmtl.algorithms.one_model.pairwise_gossip import propose_partner
 from dmtl.core._newton import choose_tolerance
 from dmtl.core.checks import check_positive, check_positive_share
+from dmtl.core.strengths import Estimated
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 

@@ -9,12 +9,12 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.coupled._last_messages import check_strength_and_rows, compute_confidence
 from dmtl.core._batched.values import each
 from dmtl.core.checks import check_positive
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
+from dmtl.core.strengths import Estimated
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 HALVINGS = 64

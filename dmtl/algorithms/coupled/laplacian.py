@@ -10,7 +10,6 @@ from typing import ClassVar, Literal, NamedTuple, cast, get_args
 import numpy as np
 
 from dmtl.algorithms.common._momentum import estimate_rate, extrapolate
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import SOLVER, Accelerable, Accelerated, can_take_proximal_steps
 from dmtl.algorithms.coupled._couplings import apply_edge_weights
 from dmtl.core._batched.values import number
@@ -18,6 +17,7 @@ from dmtl.core._decision import Decision, MethodFacts, Notice
 from dmtl.core._newton import WARM_TOLERANCE
 from dmtl.core.errors import ConfigError, make_unknown_name_error
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
 

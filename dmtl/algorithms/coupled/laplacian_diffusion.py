@@ -9,12 +9,12 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.coupled._couplings import apply_edge_weights, find_max_edge_weight
 from dmtl.core._needs import Payload
 from dmtl.core.checks import check_non_negative
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 

@@ -13,7 +13,6 @@ from typing import Any, ClassVar, NamedTuple, SupportsIndex, cast
 import numpy as np
 
 from dmtl.algorithms.common.ball import project_onto_ball, project_onto_balls
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.coupled._couplings import find_max_edge_weight
 from dmtl.core._component import reduce_with_default
@@ -21,6 +20,7 @@ from dmtl.core._method import Convergence
 from dmtl.core.checks import check_at_least
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar, NamedTuple
 
-from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.local_steps.steps import (
     check_training,
     choose_common_step_size,
@@ -17,6 +16,7 @@ from dmtl.algorithms.local_steps.steps import (
 from dmtl.algorithms.one_model.diffusion import AdaptThenCombine
 from dmtl.core.checks import check_non_negative
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size
+from dmtl.core.strengths import Estimated
 from dmtl.core.types import Task, Vec, View
 
 

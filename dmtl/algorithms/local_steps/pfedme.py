@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.local_steps.steps import check_training, make_proximal_gradient, run_sgd
 from dmtl.core.checks import check_at_least, check_non_negative
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, compute_step_size, evaluate_schedule
+from dmtl.core.strengths import Estimated
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
 

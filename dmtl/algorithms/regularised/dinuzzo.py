@@ -11,12 +11,12 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.symmetric import from_triangle, to_triangle
 from dmtl.core._method import Convergence
 from dmtl.core.checks import check_at_least, check_positive, check_share
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.task import Curved
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 

@@ -15,7 +15,6 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common._momentum import estimate_rate, extrapolate
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Accelerable, Accelerated, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.penalties.penalty import Penalty
@@ -27,6 +26,7 @@ from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_los
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.checks import check_choice, check_positive
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.task import Dual, Smooth
 from dmtl.core.types import Inbox, Mat, Mix, Recovery, Task, Vec, View
 from dmtl.network.spectrum import Laplacian

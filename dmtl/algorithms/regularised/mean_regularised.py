@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Accelerable, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
@@ -14,6 +13,7 @@ from dmtl.algorithms.regularised._eliminated import Eliminated
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import check_engine, make_lifted
 from dmtl.core.checks import check_non_negative
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.types import Needs
 
 

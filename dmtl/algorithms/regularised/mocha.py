@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import project_onto_balls
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.forces import Capped, compute_radii
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.local_steps.steps import MOST_STEPS
@@ -30,6 +29,7 @@ from dmtl.core._method import Convergence
 from dmtl.core.checks import check_choice, check_share
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.task import Dual
 from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 

@@ -8,7 +8,6 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common._momentum import update_momentum
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.consensus.roots import compute_averaging_roots
 from dmtl.algorithms.regularised._precision import Precision, check_precision
@@ -16,6 +15,7 @@ from dmtl.algorithms.regularised.dmtrl import DMTRL
 from dmtl.core._batched.values import number
 from dmtl.core._method import Convergence
 from dmtl.core.errors import ConfigError
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.task import Dual
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 

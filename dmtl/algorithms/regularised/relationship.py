@@ -12,7 +12,6 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.algorithms.common.solvers import Accelerated, Formed, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
@@ -26,6 +25,7 @@ from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import NEEDS, Form, check_form, make_form
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core._method import Convergence
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 

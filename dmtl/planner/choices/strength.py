@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dmtl.algorithms.common.estimated import Estimated
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.core._component import has_declared_value
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
@@ -12,6 +11,7 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.inheritance import list_overrides
 from dmtl.core.likelihood import Likelihood
+from dmtl.core.strengths import Estimated
 from dmtl.core.types import Method, Task
 from dmtl.planner.choices.personalising import MAX_FEATURES, PERSONALISABLE_LOSSES
 from dmtl.planner.choices.solvers import has_batches

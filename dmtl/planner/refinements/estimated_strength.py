@@ -17,12 +17,12 @@ import msgspec
 import numpy as np
 
 from dmtl.algorithms._alone import MAX_FEATURES
-from dmtl.algorithms.common.estimated import Estimated, TaskPrior
 from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core._observations import LINEAR_LOSSES, Observations
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, make_rng
+from dmtl.core.strengths import Estimated, TaskPrior
 from dmtl.core.types import Mat, Method, Vec
 from dmtl.inputs.kinds import add_brief
 from dmtl.planner.checked_run import Plan, get_datasets, get_tasks

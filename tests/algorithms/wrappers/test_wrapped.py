@@ -24,7 +24,7 @@ WITHHELD = {
         _amplifies _bind_to_graph _convergence _count_trial_rounds _decide_settings _declare_bound _default_rounds
         _force_limit _personalises _preferred_screen _screen_for_few_rows _screened_form _screens_only_models _sharing
         for_links holds_out needs_held_out needs_plain_links planned_rounds self_contained stable_between step_size
-        steps_anywhere strengths tolerates_loss _needs_stream _count_spared_vectors
+        steps_anywhere strengths tolerates_loss _needs_stream _count_spared_vectors _learns_strength
     """,
     "It depends on what a wrapper does with states and messages.": "init step _read_models _unwrap",
     "It only saves time or space.": "meanwhile _joint_rounds _keeps_model _prepare _shorten_final",
