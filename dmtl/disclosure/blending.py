@@ -112,7 +112,7 @@ def _choose_units(table: Mat, groups: Groups, order: NDArray[np.int64], min_coun
 
 def _find_exposed(table: Mat, is_combined: Mask, groups: Groups, min_count: int) -> Mask:
     """Return the rows (m,) that a column marks, or else a combination of the columns ``is_combined``."""
-    is_exposed: Mask = find_rare_cells(table, groups, min_count).any(axis=1)
+    is_exposed = np.asarray(find_rare_cells(table, groups, min_count).any(axis=1))
     if is_exposed.any() or not (len(table) and is_combined.any()):
         return is_exposed
     if is_combined.all() and len(table) < table.shape[1]:  # This saves a decomposition.

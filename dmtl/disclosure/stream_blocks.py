@@ -44,7 +44,7 @@ def find_block(x: Any, targets: Mat, groups: Groups, min_count: int) -> tuple[Ma
 
     ``x`` (m, p) is dense or sparse, and ``targets`` (m, c) are the target or the indicators of the classes.
     """
-    is_ready: Mask = ~find_rare_cells(targets, groups, min_count).any(axis=1)
+    is_ready = np.asarray(~find_rare_cells(targets, groups, min_count).any(axis=1))
     unit_count = count_all_units(None if groups is None else groups[is_ready], int(is_ready.sum()))
     if unit_count < BLOCK_FACTOR * min_count:
         return is_ready, max(BLOCK_FACTOR * min_count - count_all_units(groups, len(targets)), 1)

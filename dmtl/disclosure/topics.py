@@ -36,7 +36,8 @@ SENT_BEFORE_ROUND_0 = (
     ),
     Item(
         "always",
-        "The state of the run folder: whether it could be reserved, and which rounds it has saved.",
+        "The state of the run folder: whether it could be reserved, and which rounds it has saved. If saved states "
+        "are missing, the settings themselves.",
         False,
         ("numbers", "saved rounds of the twin"),
         (
@@ -45,12 +46,13 @@ SENT_BEFORE_ROUND_0 = (
             "runtime._empty_hosts",
             "runtime._misplaced_states",
             "runtime._own_files",
-            "results.storage.new_folder",
+            "cli.start",
         ),
     ),
     Item(
         "always",
-        "The names of the task, the file and the columns, the file's notation, and notes on it without any cell.",
+        "The names of the task, the file and the columns, the file's notation, and notes on it without any cell. "
+        "The missing codes and levels of measurement that a file of Stata or SPSS declares.",
         False,
         ("tasks", "sites", "name of file", "columns", "columns of vectors", "arrays"),
     ),
@@ -66,17 +68,18 @@ SENT_BEFORE_ROUND_0 = (
     ),
     Item(
         "always",
-        "Which columns are constant, 0 or fractional, whether groups have several rows, and their number up to four.",
+        "Which columns are constant, 0 or fractional, whether groups have several rows, and their number up to four. "
+        "If the file marks test rows, which of the agreed classes these and the other rows have.",
         False,
-        ("constant columns", "shares", "level", "groups"),
+        ("constant columns", "shares", "level", "groups", "classes"),
     ),
     Item(
         "always",
-        "The categories, classes and value labels that occur, with their order, and which classes the test rows have. "
-        "If two spellings are refused, the number of rows with each.",
+        "The categories, classes and value labels that occur, with their order. If two spellings are refused, the "
+        "number of rows with each.",
         True,
         (
-            *("categories", "targets", "classes", "order of the *", "sites of the levels of *"),
+            *("categories", "targets", "order of the *", "sites of the levels of *"),
             *("sites with two targets", "spellings of *"),
         ),
     ),

@@ -184,7 +184,8 @@ class DisclosedRows(SplitRows):
                     )
             if rank in self.summary_notes:
                 notes.append(f"{self.get_label(rank)!r} {self.summary_notes[rank]}")
-            if self.config.stream and self.guards_models:
+            # Blocks belong to 'hedged-stream', whereas they make another method differ from its paper.
+            if self.config.stream and self.guards_models and self.config.algorithm["name"] != "hedged-stream":
                 notes.append(
                     f"{self.get_label(rank)!r} sends a new model only after each block of at least "
                     f"{BLOCK_FACTOR * self.pool.min_count} {self._units}, lest its messages show a row"
