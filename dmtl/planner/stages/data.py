@@ -26,6 +26,7 @@ from dmtl.data.sparse import get_stored_entries, is_sparse, to_dense
 from dmtl.data.split import choose_tasks, explain_tasks, parse_tasks, reorder_tasks
 from dmtl.data.synthetic import Synthetic
 from dmtl.disclosure.exposure import count_all_units
+from dmtl.inputs.declarations import EntryPoint, list_refused_settings
 from dmtl.inputs.text import quote_names
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph, Links, to_links
@@ -46,10 +47,7 @@ _DEFAULT_RANKS = 8
 """The number of ranks if neither the settings nor the tasks of the data decide it."""
 _MAX_SMALL_DATA_SIZE = 2**16
 """Up to this number of synthetic values, generating all is faster than a collective exchange between processes."""
-_ROW_SETTINGS = (
-    *("data", "task", "partition", "tasks", "test", "held_out", "standardise", "targets", "shift", "features"),
-    *("tune", "start_from", "test_set"),
-)
+_ROW_SETTINGS = list_refused_settings(EntryPoint.TASKS)
 """The settings that need access to rows, which user-built tasks do not provide."""
 
 
