@@ -17,6 +17,8 @@ from numpy.typing import ArrayLike, NDArray
 
 from dmtl.algorithms.wrappers._personalised.method import Personalised
 from dmtl.algorithms.wrappers._personalised.method import State as PersonalisedState
+from dmtl.algorithms.wrappers.pruned import Pruned
+from dmtl.algorithms.wrappers.pruned import State as PrunedState
 from dmtl.algorithms.wrappers.until import State as Ending
 from dmtl.algorithms.wrappers.until import Until
 from dmtl.api._display import Display, build_display, read_display
@@ -25,7 +27,7 @@ from dmtl.api._task_arrays import build_array_settings, collect_models, is_array
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
-from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
+from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying, Vec
 from dmtl.inputs.text import add_nodes, join_first_items
 from dmtl.mpi.threads import limit_threads_of_rank
 from dmtl.network.generators.common import GraphGenerator, name_nodes
@@ -538,12 +540,21 @@ class _StateWithFirstModels(NodeState):
     personalising: PersonalisedState | None = None
 
 
+class _StateWithVote(NodeState):
+    """A state that also keeps the latest vote on a perceptron's first layer, which its last step needs."""
+
+    vote: Vec
+
+
 def _wrap_state(node: Node, state: NodeState) -> NodeState:
     """Wrap a method's state in the states of the stopping criterion and of personalisation, if the node has them.
 
     The neighbours' first models that ``_unwrap_state`` has kept are restored if the new run can use them.
     """
     outer_method = node.algorithm
+    if isinstance(outer_method, Pruned):
+        model = outer_method.wrap_state(state.model, node.task, state.view)
+        return NodeState(*state)._replace(model=model._replace(vote=getattr(state, "vote", model.vote)))
     earlier_state = state.personalising if isinstance(state, _StateWithFirstModels) else None
     state = NodeState(*state)
     for method in (outer_method.inner, outer_method) if isinstance(outer_method, Personalised) else (outer_method,):
@@ -560,6 +571,10 @@ def _unwrap_state(state: NodeState) -> NodeState:
 
     If personalisation has stored the neighbours' first models, its state is kept as the attribute ``personalising``.
     """
+    if isinstance(state.model, PrunedState):
+        state_with_vote = _StateWithVote(*state._replace(model=state.model.inner))
+        state_with_vote.vote = state.model.vote
+        return state_with_vote
     if isinstance(state.model, PersonalisedState):
         inner_state = _unwrap_state(state._replace(model=state.model.inner))
         if state.model.first_models is None:

@@ -333,6 +333,8 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         from dmtl.planner.methods.streams import find_obstacle_to_filters  # Other runs need not load it.
 
         can_stream_best = not find_obstacle_to_filters(config, facts)
+    is_chosen = is_method_open(request.algorithm) or request.planning.has_chosen_diffusion
+    is_perceptron = is_instance_of(run.task, "dmtl.tasks.mlp:MLP")
     planning = Planning(
         graph=run.config.planning.graph,
         needs_effects=request.planning.needs_effects,
@@ -346,6 +348,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         can_stream_best=can_stream_best,
         restarts_stream=config.planning.restarts_stream,
         estimated_strengths=config.planning.estimated_strengths,
+        has_chosen_diffusion=is_chosen and is_perceptron and run.method.consensus,
         has_unstated_scales=config.planning.has_unstated_scales,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))

@@ -98,6 +98,8 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """Whether a stream takes no models from ``--start-from``, because 'auto' has chosen its method."""
     estimated_strengths: tuple[tuple[str, float], ...] = ()
     """The strengths that were estimated from rows of Byzantine ranks too, with their values. The twin has its own."""
+    has_chosen_diffusion: bool = False
+    """Whether dmtl has chosen 'diffusion' for a perceptron, whose run then ends with a step against backdoors."""
     has_open_dtype: bool = False
     """Whether ``dtype`` is a default that depends on the class of the user's loss, which only the planner imports."""
     has_unstated_scales: bool = False

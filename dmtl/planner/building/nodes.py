@@ -125,6 +125,10 @@ class NodeFactory:
             method = add_tuning(method, task)
         if (self.config.personalise or self.build_true_task) and shape[0]:  # A lone survivor trains locally.
             method = self._add_personalising(method, rank, task, is_tuned=add_tuning is not None)
+        if is_instance_of(task, "dmtl.tasks.mlp:MLPTask") and view.sources:
+            from dmtl.planner.building.pruning import add_pruning  # Other runs need not load it.
+
+            method = add_pruning(method, task, self.config, self.conditions)
         node = Node(view, task, method, self.screen, attack, channel, self.config.dtype)
         if self.byzantine and rank not in self.byzantine and self.algorithm._sharing is Sharing.VECTORS and shape[0]:
             from dmtl.attacks._cancelling import expose_to_cancelling  # Other runs need not load it.
