@@ -58,10 +58,14 @@ class _Squares(NamedTuple):
     sizes: Vec
 
 
-def discount_groups(x: Mat, targets: Mat, weights: Vec, groups: NDArray[np.int64], has_noise: bool) -> Discount | None:
+def discount_groups(
+    x: Mat, targets: Mat, weights: Vec, groups: NDArray[np.int64], has_noise: bool, is_even: bool = False
+) -> Discount | None:
     """Return the discount of rows ``x`` (m, p) with ``targets`` (m, c), or None if they seem to be independent.
 
-    With ``has_noise`` the ``weights`` (m,) are precisions, and otherwise numbers of rows. All are positive.
+    With ``has_noise`` the ``weights`` (m,) are precisions, and otherwise numbers of rows. All are positive. With
+    ``is_even`` all rows get the factor of an average row, since weighted sums would otherwise differ from plain ones by
+    the sums of a group with an unusual size.
     """
     groups = np.unique(groups, return_inverse=True)[1]
     count = float(len(x) if has_noise else max(weights.sum(), len(x)))
@@ -86,7 +90,8 @@ def discount_groups(x: Mat, targets: Mat, weights: Vec, groups: NDArray[np.int64
     if not correlation or column_sizes.mean() <= 1 or column_sizes[0] <= 1:
         return None
     grouped_share = min((column_sizes.mean() - 1) / (column_sizes[0] - 1), 1.0)
-    factors = 1 / (1 + correlation * grouped_share * np.maximum(sizes[groups] - 1, 0.0))
+    row_sizes = np.full(len(x), column_sizes[0]) if is_even else sizes[groups]
+    factors = 1 / (1 + correlation * grouped_share * np.maximum(row_sizes - 1, 0.0))
     if not has_noise:
         return Discount(factors, np.zeros(len(x)))
     # Wide rows leave no room beside all their axes, so the noise enters along the weaker half of them.

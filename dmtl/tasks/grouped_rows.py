@@ -33,6 +33,7 @@ def discount_training_rows(data: Dataset, has_counts: bool) -> Dataset:
         weights.train[is_used].astype(np.float64),
         np.resize(data.stated_groups, len(y))[is_used],  # Data poisoning may have changed the number of rows.
         has_noise=not (data.classes or has_counts),
+        is_even=data.discounts_evenly,
     )
     if discount is None:
         return data

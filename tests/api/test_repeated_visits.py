@@ -5,6 +5,8 @@ import pandas as pd
 import pytest
 
 import dmtl
+from dmtl.planner.plan import plan
+from dmtl.settings.config import parse_config
 
 PATIENTS = 15
 
@@ -70,3 +72,14 @@ def test_a_fit_reports_the_noise_of_a_new_patient_and_the_errors_of_its_patients
     assert summary.between.residual_sd == pytest.approx(1, abs=0.2)
     assert [effect.se for effect in summary.effects[1:]] == pytest.approx([(6 * PATIENTS) ** -0.5] * 3, rel=0.3)
     assert summary.validation.scores[0].model == pytest.approx(1.05, abs=0.2)
+
+
+@pytest.mark.parametrize("min_count", [1, 3])
+def test_sums_single_out_no_patient_by_the_number_of_visits_under_a_minimum_count(tmp_path, min_count):
+    table = draw_visits(11, columns=2, sites=2).assign(test=0)
+    for site, rows in table[(table.patient % 1000 == 0) | ~table.patient.duplicated()].groupby("site"):
+        rows.drop(columns=["site", "test"]).to_csv(tmp_path / f"{site}.csv", index=False)
+    run = plan(parse_config({"data": f"{tmp_path},group=patient,min_count={min_count}", "test": 0}))
+    weights = run.task.build(run.dataset(0)).parts.train.weights
+    assert weights.min() < 0.7
+    assert len({*weights}) == (2 if min_count == 1 else 1)

@@ -179,7 +179,7 @@ class Datasets(ScaledRows, HashedRows):
             else:
                 data = poison(data, rng)
         if self.can_discount_groups and (self.uses_evidence or is_alone):
-            data = replace(data, discounts_groups=True)
+            data = replace(data, discounts_groups=True, discounts_evenly=self.pool.min_count > 1 and not is_alone)
         return cast_dataset(map_features(data, features) if features else data, self.config.dtype)
 
     @property
