@@ -69,6 +69,8 @@ class _Caller(NamedTuple):
 
     has_runner: bool = False
     check_size: Callable[[int], None] | None = None
+    has_small_budget: bool = False
+    """Whether ``--stop bytes`` would leave 'empirical-bayes' too few rounds."""
 
 
 def plan(config: Config, ranks: int = 0, seat: Collective | None = None, tasks: Sequence[Any] | None = None) -> Plan:
@@ -153,7 +155,10 @@ def _make_plan(
     if request.stop.partition("=")[0].strip() == "bytes":
         from dmtl.planner.refinements.byte_budget import plan_within_bytes  # Other runs need not load it.
 
-        return plan_within_bytes(request, lambda config: _make_plan(config, ranks, collective, tasks, caller))
+        def make_plan(config: Config, is_small: bool) -> Plan:
+            return _make_plan(config, ranks, collective, tasks, caller._replace(has_small_budget=is_small))
+
+        return plan_within_bytes(request, make_plan)
     method = make_from_spec("algorithm", request.algorithm)
     log = DecisionLog(request, resolve_scales(request))
     if request.task and request.task["name"] not in BUILTIN["task"]:
@@ -168,7 +173,7 @@ def _make_plan(
     draft = Draft(log, caller.has_runner, partial(_plan_method, facts), facts)
     try:
         if is_open:
-            draft, reason = _choose_method(draft)
+            draft, reason = _choose_method(draft, caller.has_small_budget)
             log, facts, method = draft.settings, draft.facts, draft.facts.requested_method
         run = _plan_with_strengths(method, draft)
     except ConfigError as error:
@@ -195,11 +200,11 @@ def _make_plan(
     return _add_messages(run, request, facts)
 
 
-def _choose_method(draft: Draft) -> tuple[Draft, str]:
+def _choose_method(draft: Draft, has_small_budget: bool) -> tuple[Draft, str]:
     """Return the draft of a run that leaves its method to dmtl, as if it had named the choice, and the reason."""
     from dmtl.planner.methods.default_method import settle_method  # Other runs need not load it.
 
-    draft, reason = settle_method(draft)
+    draft, reason = settle_method(draft, has_small_budget)
     log, method = decide_screened_form(draft.settings, draft.facts.requested_method)
     facts = draft.facts._replace(requested_method=method)
     return Draft(log, draft.has_runner, partial(_plan_method, facts), facts), reason

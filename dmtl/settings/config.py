@@ -14,6 +14,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.formats.migration import adopt_settings
 from dmtl.formats.settings import is_dump, map_specs, restore_former_name, strip_added_settings
 from dmtl.formats.table import FORMAT, RETIRED
+from dmtl.inputs.declarations import DECLARATIONS, Changes, list_settings
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MAX_RANKS
 from dmtl.settings.byzantine_count import is_task_name
@@ -28,14 +29,6 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 _COMPONENT_KEYS = (*SPEC_KEYS, "screen", "byzantine")
 """The settings that hold components, which may be given in several forms."""
-_HOUSEKEEPING_KEYS = (
-    *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin", "baseline"),
-    *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "interface", "returns"),
-    *("curve_rows", "planning"),
-)
-"""The settings that change no result of a planned run, and so are not part of its identity."""
-_TIMING_KEYS = ("transport", "slow", "pace", "max_age")
-"""The settings that change results only if ranks are asynchronous."""
 _UPPER_LIMITS = {"seed": 2**63 - 1, "ranks": MAX_RANKS}
 """The upper limits of single settings: the largest integer of TOML, and the size of the largest graph."""
 NEURAL_LOSSES = ("cnn", "mlp", "torch")
@@ -167,7 +160,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         rounds if ranks cannot detect that together.
     stop : str, optional
         A stopping criterion: ``"settled=0.1%"``, ``"stalled=50"``, ``"gap=1e-6"``, ``"held_out_error=0.1"``, or
-        ``"bytes=29kB"`` for the mean that a rank sends.
+        ``"bytes=29kB"`` for the most that a rank may send on average.
     tune : str, optional
         The hyperparameters to choose on held-out rows: ``"auto"``, ``"l2"`` or ``"strength=0.1:1:10"``.
     start_from : str, optional
@@ -492,7 +485,8 @@ def select_result_settings(config: Config) -> dict[str, Any]:
     settings["algorithm"] = restore_former_name(settings["algorithm"])
     link = parse_link(config.link)
     settings["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
-    for key in {*_HOUSEKEEPING_KEYS, *_TIMING_KEYS} - set(_TIMING_KEYS if config.asynchronous else ()):
+    changes = Changes.RESULTS | Changes.TIMING if config.asynchronous else Changes.RESULTS
+    for key in DECLARATIONS.keys() - list_settings(changes):
         settings.pop(key, None)
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
         if not settings[key]:  # An unused setting must not change the digest of a stored run.

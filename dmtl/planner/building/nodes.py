@@ -134,9 +134,7 @@ class NodeFactory:
             from dmtl.attacks._cancelling import expose_to_cancelling  # Other runs need not load it.
 
             expose_to_cancelling(node, self.byzantine, spared_count)
-        if self.config.equal_screens:
-            node.rule.ignore_declarations()
-        return apply_sums_setting(node, self.config.sums)
+        return apply_node_settings(node, self.config)
 
     def make_method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
         """Return the method of a rank's node. Ranks share one object where they can, so that they can be batched.
@@ -348,6 +346,13 @@ class NodeFactory:
         is_screened = Needs.UNSCREENED not in self.algorithm.needs
         screen = self.screen if is_screened else Average()  # A screen that is never called may not suit the messages.
         return Knowledge(rank, self.info.topology, self.algorithm, screen, self._colluders, self.task)
+
+
+def apply_node_settings(node: Node, config: Config) -> Node:
+    """Apply the settings that concern a finished node, and return it. The nodes of a user's loop pass here too."""
+    if config.equal_screens:
+        node.rule.ignore_declarations()
+    return apply_sums_setting(node, config.sums)
 
 
 def _check_first_message(wrapped_method: Algorithm[Any], task: Task, view: View) -> None:

@@ -38,7 +38,7 @@ _STREAM_STEP = 0.003
 """The step size of a neural network on a stream, which has no rows for trials."""
 
 
-def settle_method(draft: Draft, has_small_budget: bool = False) -> tuple[Draft, str]:
+def settle_method(draft: Draft, has_small_budget: bool) -> tuple[Draft, str]:
     """Return the draft with the chosen method and its screen as the request, and the reason. It is collective."""
     spec, reason = choose_method(draft, has_small_budget)
     log = draft.settings
