@@ -27,13 +27,14 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
 VOTE_PERIOD = 25
 """The rounds from one vote to the next. The default lengths of a run, 100 and 300 rounds, are multiples of it."""
-_THRESHOLDS = (0.03, 0.01, 0.003)
-"""The variances at which a direction keeps half of its weights, relative to the mean square of the features.
+_THRESHOLD = 7e-4
+"""The variance at which a direction keeps half of its weights, as a share of the rows' mean squared norm.
 
-On watch and HAR, higher ones than the first cost honest accuracy and removed little more of a backdoor. The others are
-for labels that depend on a direction of low variance.
+On watch and HAR a higher one cost honest accuracy, and on Fashion-MNIST a lower one left more of a backdoor.
 """
-_MAX_ERROR_RISE = 0.02
+_THRESHOLD_FACTORS = (1.0, 0.3, 0.1, 0.03)
+"""The factors on that threshold which the last step tries, for labels that depend on a direction of low variance."""
+_MAX_ERROR_RISE = 0.05
 """The rise of the training error rate beyond which a threshold is too high for a rank."""
 _MAX_ROWS = 4096
 """The number of training rows, evenly spaced, from which the directions are estimated."""
@@ -67,27 +68,27 @@ class Support:
         rows = rows[:: -(-len(rows) // _MAX_ROWS)]
         mean = rows.mean(axis=0)
         _, singular_values, directions = np.linalg.svd(rows - mean, full_matrices=False)
-        return mean, directions, singular_values**2 / len(rows) / (np.mean(rows**2) or 1.0)
+        return mean, directions, singular_values**2 / len(rows) / (np.vecdot(rows, rows).mean() or 1.0)
 
-    def prune(self, model: Vec, vote: Vec | None = None) -> Vec:
-        """Return a model without the weights that the rows do not support, except as far as the ``vote`` has them.
+    def prune(self, model: Vec) -> Vec:
+        """Return a model without the weights that the rows do not support."""
+        return self._remove(model, model[self.weights], _THRESHOLD)
+
+    def refill(self, model: Vec, vote: Vec) -> Vec:
+        """Return a model whose unsupported weights are those of the ``vote``.
 
         It takes the highest threshold that leaves the fit to the training rows nearly as it is, and otherwise none.
         """
-        _, error = self._task.surprise(model)
-        for threshold in _THRESHOLDS:
-            pruned_model = self._remove(model, model[self.weights], threshold)
-            if self._task.surprise(pruned_model)[1] <= error + _MAX_ERROR_RISE:
-                break
-        else:
-            return model
-        if vote is None:
-            return pruned_model
-        removed_length = np.linalg.norm(model[self.weights] - pruned_model[self.weights])
+        removed_length = np.linalg.norm(model[self.weights] - self.prune(model)[self.weights])
         difference = model[self.weights] - vote
         if (length := np.linalg.norm(difference)) > removed_length:
             difference *= removed_length / length
-        return self._remove(model, difference, threshold)
+        _, error = self._task.surprise(model)
+        for factor in _THRESHOLD_FACTORS:
+            refilled_model = self._remove(model, difference, factor * _THRESHOLD)
+            if self._task.surprise(refilled_model)[1] <= error + _MAX_ERROR_RISE:
+                return refilled_model
+        return model
 
     def _remove(self, model: Vec, weights: Vec, threshold: float) -> Vec:
         """Return a model less the unsupported part of ``weights``. The mean row keeps its activations."""
@@ -155,7 +156,7 @@ class Pruned(Wrapped[State]):
         """Return the state with the pruned and refilled model, unless there was no vote or nothing was borrowed."""
         if state.is_finished or not (state.vote.size and self.has_borrowed(state.inner)):
             return state
-        return state._replace(x=self.support.prune(state.inner.x, state.vote), is_finished=True)
+        return state._replace(x=self.support.refill(state.inner.x, state.vote), is_finished=True)
 
     def _get_iterate(self, state: State) -> Vec:
         """Return the method's own model, which the last step does not change."""
