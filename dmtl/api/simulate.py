@@ -514,9 +514,11 @@ def _judge_attack(
         plan_for_runner(parse_config(settings), tasks=tasks), states[0].view.round if states else 0, True
     )
     trust_log = TrustLog()
-    runner = Runner(plan, None, [trust_log], states=states, progress=False, measures_attack=True)
+    runner = Runner(
+        plan, None, [trust_log], states=states, progress=False, measures_attack=True, measures_baseline=not states
+    )
     outcome = runner.run(judge=False)
-    baselines = score_baseline(plan, runner.nodes) if tasks is None else {}
+    baselines = outcome.baselines or (score_baseline(plan, runner.nodes) if tasks is None else {})
     return judge_run(plan, trust_log.rounds, outcome.influences, warnings=outcome.warnings, baselines=baselines)
 
 

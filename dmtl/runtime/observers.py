@@ -160,6 +160,8 @@ class Outcome(NamedTuple):
     """The influence of the attack on each honest rank, which is empty unless it was measured."""
     falling: str = ""
     """A sentence that says that the losses were still falling, if that is no reason for a warning."""
+    baselines: Mapping[int, Mapping[str, float]] = {}
+    """The test metrics of the neural networks that have learnt alone beside the run, by rank."""
 
     @property
     def stopped(self) -> bool:

@@ -231,7 +231,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         the work. Without that, the harm of the attack is unknown. With ``"silent"``, these ranks send nothing in the
         repetition. Choose that if you have poisoned their rows yourself.
     baseline : bool, default=True
-        Whether a run of linear tasks records in its folder the test errors of learning alone.
+        Whether a run records the test errors of learning alone. For a neural network that doubles the training.
     personalise : bool, optional
         Whether each rank ends by weighing its neighbours' models against learning alone, on its own training rows. The
         rounds stay as they are, but ``anchored-median`` then starts them at the locally learnt models. By default

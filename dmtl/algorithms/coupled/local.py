@@ -54,7 +54,8 @@ class Local(Algorithm[State | AdamState]):
     From 50 columns on, it also tries a ridge classifier in the units of the data.
     On a stream, best=true averages Kalman filters that see each row once, as 'hedged-stream' does without messages.
     The other settings are the local training of 'fedavg-gossip', so that a baseline can be trained as its method is.
-    Without any setting, a neural network takes ten steps of Adam in each of 100 rounds, as in 'median-pull'.
+    Without any setting, a neural network takes ten steps of Adam in each of 100 rounds, as in 'median-pull'. It
+    also gets the scale and the step size that 'auto' would choose.
 
     Message: none (f = 0).
     """

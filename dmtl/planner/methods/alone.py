@@ -55,12 +55,21 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     if local.best and (is_neural_network or loss == "hinge"):
         raise CompatibilityError("'local' has best=true, which is not for networks or hinge. Leave it out.")
     if is_neural_network and has_no_settings(local) and not draft.config.stream:
-        from dmtl.algorithms.auto.median_pull.method import MedianPull  # Only neural networks need that package.
+        from dmtl.algorithms.auto.median_pull.method import MedianPull  # Only neural networks need these.
+        from dmtl.planner.methods.step_size import plan_neural_training
 
         method = replace(local, steps=MedianPull().steps, optimizer="adam")
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
-        return draft._replace(settings=draft.settings.record(changes)).assemble(method)
+        return plan_neural_training(method, draft._replace(settings=draft.settings.record(changes)), True)
     return draft.assemble(local)
+
+
+def sample_honest_ranks(plan: Plan, size: int = _SAMPLED_RANKS) -> list[int]:
+    """Return the ranks on which the baseline is scored, however they are divided among processes."""
+    # With assume_unique, NumPy does not load numpy.ma.
+    honest_ranks = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine], assume_unique=True)
+    rng = make_rng(plan.config.seed, Purpose.INIT, plan.topology.size)
+    return [*rng.permutation(honest_ranks)[:size].tolist()]
 
 
 def score_baseline(
@@ -102,9 +111,7 @@ def score_baseline(
         rows = min(config.rounds * config.stream, max(count_stream_rows(plan.rows, plan.own)))
         work = max(rows, 1) * (first_task.parts.train.x.shape[1] ** 2 + _ROW_OVERHEAD)
         sample_size = min(_SAMPLED_RANKS, int(_MAX_STREAM_WORK // work))
-    # With assume_unique, NumPy does not load numpy.ma.
-    honest_ranks = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine], assume_unique=True)
-    sample = make_rng(config.seed, Purpose.INIT, plan.topology.size).permutation(honest_ranks)[:sample_size].tolist()
+    sample = sample_honest_ranks(plan, sample_size)
     sampled_tasks = {
         rank: tasks[rank] for rank in sample if rank in tasks and (config.stream or len(tasks[rank].parts.test.y))
     }

@@ -15,7 +15,7 @@ from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
 from dmtl.algorithms.auto.empirical_bayes.method import EmpiricalBayes
 from dmtl.algorithms.auto.mixed_model.method import Auto, MixedModel
 from dmtl.algorithms.one_model.diffusion import Diffusion
-from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
+from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.schedules import check_schedule
@@ -33,7 +33,6 @@ from dmtl.planner.methods.sealed_setup import (
     has_sparse_models,
     plan_empirical_bayes,
 )
-from dmtl.planner.stages.data import GivenTasks
 from dmtl.settings.config import Config, is_stated
 from dmtl.settings.registry import find_component
 from dmtl.settings.specs import Given
@@ -155,7 +154,7 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
     Raises ConfigError if ``auto`` has settings that belong to the methods for linear models.
     """
     from dmtl.algorithms.auto.median_pull.method import MedianPull  # Runs of linear tasks need not load these.
-    from dmtl.planner.methods.step_size import choose_step_size
+    from dmtl.planner.methods.step_size import plan_neural_training
 
     if replace(auto, summaries=True, validation_folds=0, trust_majority=True, step_size=None, related=False) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
@@ -176,29 +175,14 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool, role: str = "its
             "'auto' chooses its step size by trials on all rows, and --stream shows it a few at a time. "
             "Give it one, auto:step_size=0.01."
         )
-    plan = draft.assemble(replace(method, step_size=auto.step_size))
-    if has_rows and _is_scale_per_task_needed(plan, draft.config):
-        reason = add_reason("each task has its own scale", "targets differ far more between tasks than within them")
-        scale_decisions = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
-        log = get_decision_log(plan).record(scale_decisions, revises=True)
-        plan = replace(apply_decisions(plan, log))  # The copy does not reuse the cache of scaled rows.
-    is_step_size_unset = auto.step_size is None and "step_size" not in draft.config.tune
-    if is_step_size_unset and has_rows:
-        step_size = choose_step_size(plan, auto.trust_majority)
-        plan_with_step = draft.assemble(replace(method, step_size=step_size))
-        reason = add_brief(f"the ranks chose step_size={step_size} by short trials.", "")
-        log = get_decision_log(plan).decide(METHOD_PREFIX + "step_size", step_size, reason, Notice.LOG)
-        log = log.set_without_record(algorithm=plan_with_step.config.algorithm)
-        plan = apply_decisions(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
+    method = replace(method, step_size=auto.step_size)
+    if has_rows:
+        plan = plan_neural_training(method, draft, auto.step_size is None, auto.trust_majority)
+    else:
+        plan = draft.assemble(method)
     choice = "'auto' chose 'median-pull'"
     note = add_brief(f"{choice}, {role}.{caveat}", caveat and f"{choice}.{caveat}")
     return _record_choice(plan, note)
-
-
-def _is_scale_per_task_needed(plan: Plan, request: Config) -> bool:
-    """Return whether the user has not set the scaling, and a neural network would learn little on the common scale."""
-    is_scale_unset = request.standardise == request.targets == "auto" and not (request.features or request.start_from)
-    return is_scale_unset and not isinstance(plan.task, GivenTasks) and get_datasets(plan).has_flattened_targets()
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:

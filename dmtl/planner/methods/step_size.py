@@ -1,4 +1,4 @@
-"""The vote by which 'auto' chooses Adam's step size for neural networks, before round 0.
+"""The scale and the step size of Adam with which 'auto' and a bare 'local' train neural networks.
 
 Theory of operation
 -------------------
@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import cache, partial
 from statistics import median_low
+from typing import Any
 
 import numpy as np
 
@@ -23,13 +24,18 @@ from dmtl.algorithms.auto.median_pull.method import ADAM_STEP_SIZE
 from dmtl.algorithms.auto.median_pull.record import bound_losses
 from dmtl.algorithms.auto.median_pull.validated_pull import split_for_trial
 from dmtl.algorithms.local_steps.steps import Moments, run_adam
+from dmtl.core._decision import METHOD_PREFIX, Decision, Notice
 from dmtl.core.device.ability import find_host_component
 from dmtl.core.device.array import LONG, to_device
 from dmtl.core.device.lockstep import Lockstep
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Vec
+from dmtl.inputs.kinds import add_brief, add_reason
 from dmtl.planner.building.devices import get_task_device, is_device_wanted
-from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
+from dmtl.planner.checked_run import Plan, apply_decisions, get_datasets, get_decision_log, get_tasks
+from dmtl.planner.draft import Draft
+from dmtl.planner.stages.data import GivenTasks
+from dmtl.settings.config import Config
 from dmtl.tasks.rows import NetworkTask
 
 STEP_SIZES = (ADAM_STEP_SIZE, 0.003, 0.007, 0.015)
@@ -40,6 +46,33 @@ _HELD_OUT_SHARE = 0.2
 _MAX_VOTERS = 25
 _TRIAL_VECTORS = 8
 """The number of vectors that a step of Adam holds at once."""
+
+
+def plan_neural_training(method: Any, draft: Draft, chooses_step_size: bool, trusts_majority: bool = True) -> Plan:
+    """Return the plan of a method that takes steps of Adam, with a scale for each task if the targets need one.
+
+    With ``chooses_step_size`` the ranks vote on it, unless ``--tune`` chooses it. The call is collective.
+    """
+    plan = draft.assemble(method)
+    if _is_scale_per_task_needed(plan, draft.config):
+        reason = add_reason("each task has its own scale", "targets differ far more between tasks than within them")
+        scale_decisions = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
+        log = get_decision_log(plan).record(scale_decisions, revises=True)
+        plan = replace(apply_decisions(plan, log))  # The copy does not reuse the cache of scaled rows.
+    if not chooses_step_size or "step_size" in draft.config.tune:
+        return plan
+    step_size = choose_step_size(plan, trusts_majority)
+    plan_with_step = draft.assemble(replace(method, step_size=step_size))
+    reason = add_brief(f"the ranks chose step_size={step_size} by short trials.", "")
+    log = get_decision_log(plan).decide(METHOD_PREFIX + "step_size", step_size, reason, Notice.LOG, revises=True)
+    log = log.set_without_record(algorithm=plan_with_step.config.algorithm)
+    return apply_decisions(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
+
+
+def _is_scale_per_task_needed(plan: Plan, request: Config) -> bool:
+    """Return whether the user has not set the scaling, and a neural network would learn little on the common scale."""
+    is_scale_unset = request.standardise == request.targets == "auto" and not (request.features or request.start_from)
+    return is_scale_unset and not isinstance(plan.task, GivenTasks) and get_datasets(plan).has_flattened_targets()
 
 
 def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
