@@ -717,7 +717,7 @@ def _compute_cells(
     unconverged_positions = {layout.locate(result.settings) for result in results if result.unconverged}
     tested_positions = {layout.locate(result.settings) for result in results if not result.powerless}
     attacked_positions = {layout.locate(run.settings) for run in results if _is_attacked(run)}
-    methods = _name_unstated_methods(results, layout)
+    methods = name_unstated_methods(results, layout)
     for position, cell in cells.items():
         marked_cell = cell._replace(
             is_attacked=position in attacked_positions,
@@ -736,7 +736,7 @@ def _is_attacked(run: Result) -> bool:
     return bool(has_attackers and not (run.powerless or run.failed or is_local(run)))
 
 
-def _name_unstated_methods(results: Sequence[Result], layout: Layout) -> dict[tuple[Row, str], str]:
+def name_unstated_methods(results: Sequence[Result], layout: Layout) -> dict[tuple[Row, str], str]:
     """Return the methods of each cell whose runs left the choice to dmtl, or gave another name, such as 'gossip'."""
     runs = [run for run in results if run.taken and not has_own_code(run.taken, "algorithm")]
     has_one_method = len({run.taken[""]["algorithm"] for run in runs}) == 1
@@ -748,7 +748,7 @@ def _name_unstated_methods(results: Sequence[Result], layout: Layout) -> dict[tu
         is_in_setup = has_one_method and "algorithm" not in run.settings
         if run.setup and run.setup.get("algorithm", method if is_in_setup else "").partition(":")[0] != method:
             renamed_positions.add(layout.locate(run.settings))
-    return {position: " or ".join(methods[position]) for position in renamed_positions}
+    return {position: " or ".join(names) for position, names in methods.items() if position in renamed_positions}
 
 
 class Places(NamedTuple):

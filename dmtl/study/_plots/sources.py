@@ -55,7 +55,7 @@ from dmtl.study._plots.course import (
 from dmtl.study._plots.objective import CONVEX_METHODS, Objective
 from dmtl.study._results import Grid, Result
 from dmtl.study._setup import describe_setup
-from dmtl.study.statistics import METHOD_SETTINGS, Layout, describe_comparison
+from dmtl.study.statistics import METHOD_SETTINGS, Layout, describe_comparison, name_unstated_methods
 from dmtl.study.tables import condense_notes
 
 WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
@@ -309,6 +309,9 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
     if grid.has_loop:
         notes += _describe_mixed_scores([metrics for result in included_results for metrics in result.ranks.values()])
     average_baseline = _average_logged_metrics if grid.has_loop else _average_test_metrics
+    if methods_by_line := name_unstated_methods(included_results, Layout(tuple(rows))):
+        listing = "; ".join(f"{method} for {', '.join(row)}" for (row, _), method in methods_by_line.items())
+        notes.append(f"The method that ran is {listing}.")
     is_other = is_other_release(grid.release)
     sources = []
     drawn_runs: set[tuple[str, str, int]] = set()
