@@ -116,6 +116,12 @@ SENT_BEFORE_ROUND_0 = (
         ("rows behind each effect",),
     ),
     Item(
+        "summaries of groups",
+        "For each feature that is not rare, two digits that say how far it is constant within groups.",
+        True,
+        ("design effects",),
+    ),
+    Item(
         "`dmtl fit`",
         "For least squares, the sums over the training rows of each fold, to fit one model for all sites. Which folds "
         "the site has.",

@@ -43,6 +43,8 @@ class Discount(NamedTuple):
     """(m,) The factors of the weights, at most 1."""
     noise: Vec
     """(m,) The noise that least squares adds to its targets."""
+    ratios: Vec
+    """(p,) The variance of each slope over that which the discounted rows claim, or NaN if its column is constant."""
 
 
 class _Squares(NamedTuple):
@@ -92,11 +94,14 @@ def discount_groups(
     grouped_share = min((column_sizes.mean() - 1) / (column_sizes[0] - 1), 1.0)
     row_sizes = np.full(len(x), column_sizes[0]) if is_even else sizes[groups]
     factors = 1 / (1 + correlation * grouped_share * np.maximum(row_sizes - 1, 0.0))
+    between_parts = np.square(_sum_groups(x * roots * factors[:, None], groups)).sum(axis=0)
+    ratios = np.full(len(lengths), np.nan)
+    ratios[lengths > 0] = ((1 - correlation) * factors**2 @ x**2 + correlation * between_parts) / (factors @ x**2)
     if not has_noise:
-        return Discount(factors, np.zeros(len(x)))
+        return Discount(factors, np.zeros(len(x)), ratios)
     # Wide rows leave no room beside all their axes, so the noise enters along the weaker half of them.
     noise = _draw_orthogonal_noise(basis[:, : len(x) // 2], factors)
-    return Discount(factors, np.sqrt(variance) * noise / roots[:, 0])
+    return Discount(factors, np.sqrt(variance) * noise / roots[:, 0], ratios)
 
 
 def _centre(columns: Mat, weights: Vec) -> Mat:

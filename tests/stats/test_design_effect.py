@@ -19,7 +19,7 @@ def draw(seed, correlation, constant_columns, sizes=10, groups=300, columns=5):
 @pytest.mark.parametrize(("correlation", "constant_columns"), [(1.0, 5), (0.5, 5), (0.5, 2), (0.8, 0)])
 def test_weights_follow_the_mean_design_effect_and_the_noise_stays(correlation, constant_columns):
     x, y, group = draw(0, correlation, constant_columns)
-    factors, noise = discount_groups(x, y[:, None], np.ones(len(y)), group, has_noise=True)
+    factors, noise, _ = discount_groups(x, y[:, None], np.ones(len(y)), group, has_noise=True)
     assert 1 / factors == pytest.approx(1 + 9 * correlation * (constant_columns + 1) / 6, rel=0.12)
     rows = np.column_stack((x, np.ones(len(y))))
     model, squares, *_ = np.linalg.lstsq(rows, y + noise)
@@ -29,7 +29,7 @@ def test_weights_follow_the_mean_design_effect_and_the_noise_stays(correlation, 
 
 def test_copies_count_once_however_many_there_are():
     x, y, group = draw(1, 1.0, 5, sizes=np.arange(40) % 8 * 5 + 1, groups=40)
-    factors, noise = discount_groups(x, y[:, None], np.ones(len(y)), group, has_noise=True)
+    factors, noise, _ = discount_groups(x, y[:, None], np.ones(len(y)), group, has_noise=True)
     assert np.bincount(group, factors) == pytest.approx(1, abs=0.05)
     assert (factors * noise) @ x == pytest.approx(0, abs=1e-9)
 

@@ -77,6 +77,7 @@ def tabulate_effects(findings: Findings, missing_count: int = 0) -> Mat:
     is_suspect &= not design.has_noise
     # Whether such scores agree by chance or by separation, their scatter is no measure of the error.
     variances = np.where(is_suspect, errors.model_variances, errors.variances)
+    variances = variances * findings.correct_for_groups(effect_matrix)
     is_separated = _confirm_separation(is_suspect, design, np.abs(estimates), steps, errors)
     if not design.has_noise and design.has_intercept and design.features > 1:
         lacks_events = _find_effects_without_events(regression, fit.to_model)

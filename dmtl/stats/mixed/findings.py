@@ -16,7 +16,7 @@ from functools import cached_property
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import Mask, Mat
+from dmtl.core.arrays import Mask, Mat, Vec
 from dmtl.stats.mixed import screen
 from dmtl.stats.mixed.effects import Effects, Regression
 from dmtl.stats.mixed.fit import Fit
@@ -85,7 +85,31 @@ class Findings:
         """The population mean without shrinkage, in the coordinates of the ranks' models."""
         fit = self.fit
         effects = self.regression.compute_effects(fit.to_model, fit.scales.target_variance)
-        return effects._replace(values=fit.origin + effects.values)
+        factors = np.sqrt(self.correct_for_groups(np.eye(fit.design.parameters)))
+        covariance = effects.covariance * np.outer(factors, factors)
+        return effects._replace(values=fit.origin + effects.values, covariance=covariance)
+
+    def correct_for_groups(self, effect_matrix: Mat) -> Vec:
+        """Return the factors (m,) of the variances of some combinations (m, d) of a model's parameters.
+
+        Rows in groups are discounted by the mean design effect of the columns. That is too little for a column that is
+        constant in a group, and too much for one that varies in it. The scatter of the tasks shows the truth, both in
+        the sandwich and in the variance of a slope that may differ between them. The rest is corrected here.
+        """
+        fit = self.fit
+        design = fit.design
+        if not design.variance_ratios:
+            return np.ones(len(effect_matrix))
+        ratios = np.ones(design.parameters)
+        ratios[design.is_slope] = np.repeat(design.variance_ratios, design.scores)
+        ratios[fit.scales.varying] = 1.0
+        errors = self.regression.measure(effect_matrix @ fit.to_model)
+        scaled_errors = self.regression.measure(effect_matrix * np.sqrt(ratios) @ fit.to_model)
+        factors: Vec = scaled_errors.model_variances / errors.model_variances
+        if design.is_classical:
+            return factors
+        hidden_variances = errors.hidden_shares * errors.model_variances
+        return 1 + np.minimum(hidden_variances / (errors.variances + screen.TINY), 1.0) * (factors - 1)
 
     def estimate_task_effects(self, expansion: Mat) -> tuple[Mat, Mat]:
         """Return each task's effects (n, d) and their standard errors, after the map ``expansion`` of the models.

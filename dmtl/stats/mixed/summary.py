@@ -63,6 +63,8 @@ class Design(NamedTuple):
     """The share of a sample that may be missing, beyond a fifth, just because it has drawn many silent ranks."""
     error_correlation: float = 0.0
     """The mean correlation between the errors of two tasks, if the tasks measure the same people."""
+    variance_ratios: tuple[float, ...] = ()
+    """For each slope, its variance over that which rows in groups claim after their discount; empty without groups."""
     hides_rows: bool = False
     """Whether the rows must not follow from the summaries of classes and counts at several models."""
     has_rare_outcomes: bool = False
