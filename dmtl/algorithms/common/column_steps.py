@@ -78,7 +78,8 @@ class ColumnSteps(Algorithm[Any]):
 def add_column_steps(method: Any, shares: Vec) -> Algorithm[Any]:
     """Return a method with the settings and declarations of ``method``, which takes these ``shares`` of its step."""
     settings = {setting.name: getattr(method, setting.name) for setting in fields(method) if setting.init}
-    scaled_method: Algorithm[Any] = _make_class(type(method))(**settings, column_shares=shares, plain_method=method)
+    method_class: type = type(method)
+    scaled_method: Algorithm[Any] = _make_class(method_class)(**settings, column_shares=shares, plain_method=method)
     return scaled_method
 
 
