@@ -164,9 +164,8 @@ def test_a_stored_run_goes_on_from_its_state_and_says_so_once(enter, release, na
     assert ("goes on from round 0" in said) == (has_records and detect_format(stored) < FORMAT)
     resumed = tomllib.loads(Path(name, "config.toml").read_text())
     assert resumed["format"] == FORMAT
-    assert [resumed[key]["name"] for key in ("algorithm", "topology")] == [
-        stored[key]["name"] for key in ("algorithm", "topology")
-    ]
+    method = "adaptive-gossip" if stored["algorithm"].get("strength") == "auto" else stored["algorithm"]["name"]
+    assert (resumed["algorithm"]["name"], resumed["topology"]["name"]) == (method, stored["topology"]["name"])
     wanted = known(release)["runs"][name]  # Other rules may lead elsewhere, but not far.
     assert np.linalg.norm(np.subtract(models(Path(name)), wanted)) < 0.3 * np.linalg.norm(wanted)
     for path, content in before.items():
