@@ -3,7 +3,7 @@
     python benchmarks/speed/device_traffic.py [DATA]
 
 DATA is a set of images, by default mnist. The script needs PyTorch. Without a GPU it takes the same path on CPU
-tensors, whose transfers are counted alike. With DMTL_ON_DEVICE=0, a run downloads each gradient instead.
+tensors, whose transfers are counted alike. Without DMTL_ON_DEVICE=1, a run downloads each gradient instead.
 """
 
 import argparse

@@ -32,7 +32,7 @@ def _find_obstacle(plan: Plan, nodes: Sequence[Node]) -> str:
     if plan.compressor:
         return "the compressor needs numpy"
     # The attacks of other processes count too, so that all processes of a run say the same.
-    components = [faults.attack for faults in plan.byzantine.values()]
+    components: list[object] = [faults.attack for faults in plan.byzantine.values()]
     components += [part for node in nodes for part in (node.algorithm, node.screen, node.attack, node.task)]
     if (component := find_host_component(*components)) is not None:
         return f"{_name_component(component)} needs numpy"
@@ -50,7 +50,7 @@ def describe_device(plan: Plan, nodes: Sequence[Node], is_simulation: bool) -> s
     device = get_task_device(nodes[0].task)
     if not device:
         return ""
-    name = name_device(device)
+    name = "the CPU" if device == "cpu" else name_device(device)
     if isinstance(nodes[0], DeviceNode):
         note = f"models and gradients stay on {name}"
     elif is_device_wanted(device):

@@ -227,7 +227,8 @@ def _find_replaced(input_rows: Mat, output_rows: Mat) -> Mask:
         if not (first_column[1:] == first_column[0]).any():
             return np.zeros(len(first_column) - 1, np.bool_)
         is_local, was_local = find_equal_rows((output_rows[1:], input_rows[1:]), local_row)
-        return is_local & ~was_local
+        is_new_copy: Mask = is_local & ~was_local
+        return is_new_copy
     is_replaced: Mask = output_rows[1:, 0] == local_row[0]  # One column rules out almost all other rows.
     for row in is_true_on_any_node(is_replaced).nonzero()[0]:
         is_replaced[row] = (output_rows[1 + row] == local_row).all() & (input_rows[1 + row] != local_row).any()

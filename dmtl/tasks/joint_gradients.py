@@ -85,21 +85,23 @@ def _count_ranks_in_pass(request: GradientRequest) -> int:
 
 
 def _try_module(module: Any, request: GradientRequest, module_bytes: int) -> int:
-    """Return how many ranks fit into a pass, or 1 if ``vmap`` refuses the module."""
+    """Return how many ranks fit into a pass, or 1 if the module is too large or ``vmap`` refuses it."""
     torch = import_torch()
     saved_bytes = {}
 
     def count_saved(tensor: Tensor) -> Tensor:
         storage = tensor.untyped_storage()
         saved_bytes[storage.data_ptr()] = storage.nbytes()
+        if _MIN_RANKS * sum(saved_bytes.values()) > 2 * _PASS_BYTES:
+            raise MemoryError  # The rest of the trial might fill the GPU.
         return tensor.detach()
 
     try:
         with torch.autograd.graph.saved_tensors_hooks(count_saved, lambda tensor: tensor):
-            _compute_in_one_pass(module, [request])
+            _compute_in_one_pass(module, [request, request])  # A view may fit one rank, but not several.
     except Exception:  # The user's code may raise anything. If the fault is not vmap's, a single gradient shows it.
         return 1
-    return _PASS_BYTES // (2 * module_bytes + sum(saved_bytes.values()))
+    return _PASS_BYTES // (2 * module_bytes + sum(saved_bytes.values()) // 2)
 
 
 def _compute_in_one_pass(module: Any, requests: list[GradientRequest]) -> Tensor:

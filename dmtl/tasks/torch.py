@@ -56,8 +56,8 @@ class Torch(RidgeSettings, Rescalable):
     Dropout is active in gradients on mini-batches, with the round's random stream; without ``batch`` and for all
     metrics modules are in evaluation mode. BatchNorm takes mean and variance of the batch in gradients, and else of the
     rank's own training rows at the present parameters; messages do not contain them. Other running statistics are
-    refused. Several ranks of a machine take its GPUs in turn. The rows stay on the device, and so do the models if
-    the method, the screen and the attack allow it.
+    refused. Several ranks of a machine take its GPUs in turn. The rows stay on the device. With DMTL_ON_DEVICE=1 so
+    do the models, if the method, the screen and the attack allow it.
 
     The loss is not convex: there is no smoothness, and the method needs a step size. Metrics: error and loss, or for
     numbers rmse and r2, and loss where it is the user's own.

@@ -3,7 +3,7 @@
 import sys
 import warnings
 from collections import Counter
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import numpy as np
@@ -11,12 +11,14 @@ import pytest
 
 import dmtl
 from dmtl.core.device import transfers
+from dmtl.core.device.array import to_device, to_host
+from dmtl.core.device.lockstep import Lockstep
 from dmtl.core.device.node import DeviceNode
 from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import LocalRound
 from dmtl.settings.registry import find_component, list_component_names
 from dmtl.study._suite import STANDARD_ATTACKS
-from dmtl.tasks import Torch, joint_gradients
+from dmtl.tasks import CNN, Torch, joint_gradients
 from tests.support.devices import count_traffic, list_untranslated, on_each_device, torch
 
 pytestmark = [pytest.mark.every_case, on_each_device]
@@ -179,6 +181,18 @@ def test_ranks_share_a_pass_for_their_gradients_if_the_module_allows_it(compare,
     monkeypatch.setattr(joint_gradients, "_compute_in_one_pass", count_ranks)
     compare(make_tasks(device, module), DIFFUSION)
     assert counts.count(6) == 3 * is_joint
+
+
+@pytest.mark.parametrize("shape", ["8x8", "4x4x4", "1x8x8"])
+def test_the_built_in_network_shares_its_passes(monkeypatch, shape, device):
+    rng = np.random.default_rng(0)
+    x, y = rng.normal(size=(8, 64)).astype(np.float32), np.arange(8) % 2
+    task = CNN(shape=shape, device=device).build(Dataset(x, y, x[:0], y[:0], x, y, classes=2))
+    w = task.start(rng)
+    expected = task.grad(w)
+    monkeypatch.setattr(task.network, "gradient", None)
+    for gradient in Lockstep().run([partial(task.grad, to_device(w, device))] * 2, 0):
+        np.testing.assert_allclose(to_host(gradient), expected, atol=1e-5)
 
 
 def test_a_layer_that_assigns_its_weight_is_trained(device):

@@ -65,14 +65,15 @@ def test_an_attacked_run_and_its_twin_stay_on_the_device_and_say_so(tmp_path, mo
         traffics.append(traffic)
     folder = tmp_path / "6"
     start = read_event(folder, "start")
-    assert f"models and gradients stay on {device}" in said
+    name = "the CPU" if device == "cpu" else device
+    assert f"models and gradients stay on {name}" in said
     assert (start["device"].split()[0], start["model_on_device"]) == (device, True)
     assert not list_untranslated(traffic)
     # Four more rounds of five ranks and of their twins download less than two models.
     assert traffics[1]["bytes_down"] - traffics[0]["bytes_down"] < 2 * 4 * start["parameters"]
 
     monkeypatch.setenv("DMTL_ON_DEVICE", "0")
-    assert f"gradients are computed on {device}" in run(tmp_path / "host", device, ATTACKED, rounds=6)
+    assert f"gradients are computed on {name}" in run(tmp_path / "host", device, ATTACKED, rounds=6)
     assert not read_event(tmp_path / "host", "start")["model_on_device"]
     np.testing.assert_allclose(read_models(folder), read_models(tmp_path / "host"), atol=1e-5)
     ours, hosts = (read_event(path, "end", find_honest_rank(path))["influence"] for path in (folder, tmp_path / "host"))

@@ -34,7 +34,7 @@ class Cut(NamedTuple):
 
     def assemble_model(self, shared: Vec, private: Vec) -> Vec:
         """Return the full model (d,) that consists of the ``shared`` and the ``private`` parameters."""
-        w = make_empty(self.dim, shared)
+        w: Vec = make_empty(self.dim, shared)
         for part, spans in ((shared, self.shared), (private, self.private)):
             offset = 0
             for span in spans:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
-from numpy.typing import DTypeLike
+from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core.device.transfers import TRAFFIC, Tensor, download, load_torch, upload, upload_indices
 
@@ -91,7 +91,10 @@ class _Transpose(NamedTuple):
         return self
 
 
-class OnDevice(NDArrayOperatorsMixin):
+_Operators: Any = NDArrayOperatorsMixin  # With this base, a type checker takes an ``OnDevice`` for a numpy array.
+
+
+class OnDevice(_Operators):  # type: ignore[misc]
     """A ``tensor`` whose last axis is long, with those members of a numpy array that components use."""
 
     __slots__ = ("_identity", "dtype", "shape", "tensor")
@@ -233,7 +236,7 @@ class OnDevice(NDArrayOperatorsMixin):
     def clip(self, low: Any, high: Any, out: OnDevice | None = None) -> Any:
         """Return the numbers limited to a range."""
         if not (np.isscalar(low) and np.isscalar(high)):
-            return np.minimum(np.maximum(self, low), high, out=out)  # type: ignore[call-overload]
+            return np.minimum(np.maximum(self, low), high, out=out)
         largest = float(np.finfo(self.dtype).max)  # PyTorch refuses limits that overflow.
         limits = (min(max(float(limit), -largest), largest) for limit in (low, high))  # type: ignore[arg-type]
         result = load_torch().clamp(self.tensor, *limits, out=None if out is None else out.tensor)
@@ -423,7 +426,7 @@ def get_version(vector: Any) -> object:
     return sha1(np.ascontiguousarray(vector).data, usedforsecurity=False).digest()
 
 
-def stack_rows(vectors: Sequence[Any]) -> Any:
+def stack_rows(vectors: Sequence[Any]) -> NDArray[Any]:
     """Return ``np.array(vectors)``, on their device if they have one."""
     return np.stack(vectors) if vectors and type(vectors[0]) is OnDevice else np.array(vectors)
 

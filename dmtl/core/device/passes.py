@@ -160,13 +160,13 @@ def _average_middle(stacks: list[Tensor], low: int, high: int, trimmed: bool) ->
     return list(zip(values.unbind(), download(counts.T) / rows.shape[2], strict=True))
 
 
-def subtract_run_means(vector: OnDevice, length: int) -> Any:
+def subtract_run_means(vector: OnDevice, length: int) -> OnDevice:
     """Return a vector without the mean of each run of ``length`` numbers. Its own length is a multiple of that."""
     runs = vector.tensor.reshape(-1, length)
     return OnDevice((runs - runs.mean(dim=1, keepdim=True)).reshape(-1))
 
 
-def find_equal_rows(blocks: Sequence[OnDevice], vector: OnDevice) -> NDArray[np.bool_]:
+def find_equal_rows(blocks: Sequence[Any], vector: OnDevice) -> NDArray[np.bool_]:
     """Return for each block (m, d) a mask of the rows that equal a vector, with a single wait."""
     masks: NDArray[np.bool_] = download(
         load_torch().stack([(block.tensor == vector.tensor).all(dim=1) for block in blocks])

@@ -12,11 +12,9 @@ from dmtl.core.lazy import is_instance_of
 def is_device_wanted(device: Any) -> bool:
     """Return whether models should stay on a device of PyTorch.
 
-    They do on CUDA, unless ``DMTL_ON_DEVICE`` is 0. With 1, they also take that path on the CPU, which tests use.
+    They do if ``DMTL_ON_DEVICE`` is 1. That also takes the path of a GPU on CPU tensors, which is how it is tested.
     """
-    kind = str(device).partition(":")[0]
-    switch = os.environ.get("DMTL_ON_DEVICE")
-    return (kind == "cuda" and switch != "0") or (kind == "cpu" and switch == "1")
+    return str(device).partition(":")[0] in ("cuda", "cpu") and os.environ.get("DMTL_ON_DEVICE") == "1"
 
 
 def get_task_device(task: Any) -> str:

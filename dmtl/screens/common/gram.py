@@ -54,7 +54,8 @@ def compute_gram(rows: Mat, indices: NDArray[np.intp] | None = None, is_uncentre
     """
     if isinstance(rows, OnDevice):
         selected_rows = rows if indices is None else rows[indices]
-        return multiply_differences([selected_rows], np.zeros_like(rows[0]) if is_uncentred else selected_rows[0])[0]
+        centre = np.zeros_like(rows[0]) if is_uncentred else selected_rows[0]
+        return multiply_differences([selected_rows], centre).squeeze(axis=0)
     if indices is None and not is_uncentred and compiled.can_compile_sums(rows, pairs=True):
         return compiled.compute_inner_products(rows)
     n = len(rows) if indices is None else len(indices)

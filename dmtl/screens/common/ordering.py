@@ -35,7 +35,7 @@ _MIN_TILE_COLUMNS = 8192
 def compute_tile_width(rows: Mat) -> int:
     """Return the width, at least 1, of the widest of the nearly equal tiles into which ``rows`` (m, d) is split."""
     if isinstance(rows, OnDevice):
-        return rows.list_tiles()[0].stop
+        return int(rows.list_tiles()[0].stop)
     m, d = len(rows), rows.shape[1]
     max_width = max(_TILE_BYTES // (m * rows.itemsize), _MIN_TILE_COLUMNS)
     tile_count = max(-(-d // max_width), 1)

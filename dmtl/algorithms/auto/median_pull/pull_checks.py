@@ -116,6 +116,6 @@ def _compute_lag_vectors(positions: Mat) -> Mat:
 def _compute_row_norms(rows: Mat) -> Vec:
     """Return the norm of each row, in double precision because a malicious one may be huge."""
     if isinstance(rows, OnDevice):
-        return np.linalg.norm(rows.astype(np.float64), axis=1)
+        return np.asarray(np.linalg.norm(rows.astype(np.float64), axis=1))
     lengths: Vec = np.sqrt(np.einsum("ij,ij->i", rows, rows, dtype=np.float64))
     return lengths
