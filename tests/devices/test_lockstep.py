@@ -2,6 +2,7 @@
 
 import threading
 from functools import partial
+from weakref import ref
 
 import pytest
 
@@ -51,5 +52,7 @@ def test_the_error_of_the_first_step_is_raised_and_an_interruption_ends_all_thre
     with pytest.raises(KeyboardInterrupt):
         lockstep.run([partial(serve_together, Stage.PASS, interrupt, None, None)] * 3, 0)
     assert lockstep.run([int, float], 0) == [0, 0.0]
+    reference = ref(lockstep)
     del lockstep
+    assert reference() is None
     wait_until(lambda: count_threads() <= threads)

@@ -149,6 +149,8 @@ class Lockstep:
                 if worker.error:
                     raise worker.error
         except BaseException:
+            for worker in workers:
+                worker.error = None  # Its traceback refers to this frame, and the cycle would keep the nodes alive.
             _close_workers(self._workers)
             self._ready = deque()
             self._idle = SimpleQueue()
