@@ -11,7 +11,7 @@ from dmtl.formats._run_files import choose_files
 from dmtl.planner.plan import Plan, plan
 from dmtl.results.storage.files import read_events, read_logs
 from dmtl.settings.config import parse_config
-from dmtl.tasks._torch_model import make_cudnn_exact
+from dmtl.tasks._torch_model import _allow_recurrent_gradients, make_cudnn_exact
 from tests.support.commands import dmtl
 from tests.support.deaths import Death, with_deaths
 from tests.support.devices import count_traffic, list_untranslated, on_each_device, torch
@@ -166,3 +166,10 @@ def test_a_module_may_set_the_precision_of_float32(monkeypatch, setting, precisi
         assert cudnn.deterministic
         assert cudnn.conv.fp32_precision in precisions
     assert (cudnn.conv.fp32_precision, cudnn.deterministic) == before
+
+
+def test_cudnn_gets_recurrent_layers_in_training_mode_and_with_dropout_only_if_it_is_wanted():
+    layer = torch.nn.LSTM(2, 2, num_layers=2, dropout=0.5)
+    for uses_dropout in (False, True, False):
+        _allow_recurrent_gradients(layer.train(uses_dropout))
+        assert (layer.training, layer.dropout) == (True, 0.5 * uses_dropout)
