@@ -37,7 +37,9 @@ SEPARATED_SIZE = 1.5
 That is about the step of an indicator.
 """
 MIN_SCATTERING_TASKS, ABSURD_SIZE, SCARCE_EVENTS = 8, 5.0, 2.0
-"""The scores of fewer tasks agree by chance, so an effect must also exceed this size, or rest on fewer events."""
+"""The scores of fewer tasks agree by chance. An effect must then also exceed this size per step of an indicator or per
+standard deviation, or have less information than this many events give.
+"""
 MAX_EVENT_VARIANCE = 5.0
 """The most variance of a log odds or log rate that rests on any event. One event and one other row give about 2."""
 
@@ -226,7 +228,7 @@ def _confirm_separation(is_suspect: Mask, design: Design, sizes: Vec, steps: Vec
     """Return a mask (m,) of the suspect effects without a finite estimate, such as that of a group without any event.
 
     Where outcomes are separated, the gradients of all tasks point the same way, so these scores hardly scatter. A
-    single exception raises the scatter to about its expectation. Sizes count per indicator or standard deviation.
+    single exception raises the scatter to about its expectation.
     """
     assert design.coding is not None
     is_indicator = np.tile(design.coding.find_indicators(), design.scores)

@@ -22,6 +22,8 @@ FINAL_STEP_RATIO = 0.2
 """The ratio of the last step size to the first."""
 TEST, HELD_OUT = 0.25, 0.1
 """The shares of a rank's images for testing and for validation. None are held out once the settings are chosen."""
+PLAIN, ADAM = (0.1, 0.2, 0.35), (0.003, 0.01, 0.02)
+"""The candidate step sizes for plain gradient descent and for Adam."""
 METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
     "FedAvg": ({"method": "fedavg-gossip", "steps": 4, "step_size": 0.35}, "85.85"),
     "gradient tracking with Adam": ({"method": "gt-adam", "steps": 4, "step_size": 0.01}, ""),
@@ -30,10 +32,12 @@ METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
     "APFL": ({"method": "apfl:strength=0", "step_size": 0.2}, "97.25"),
     "no exchange": ({"method": "local", "step_size": 0.2}, ""),
 }
-"""The chosen settings and the published accuracy of each row. A round is an epoch unless ``steps`` is given.
-
-The step size is chosen from 0.1, 0.2 and 0.35, and for Adam from 0.003, 0.01 and 0.02.
-"""
+"""The chosen settings and the published accuracy of each row. A round is an epoch unless ``steps`` is given."""
+CANDIDATES = {
+    row: [{**given, "step_size": size, "held_out": True} for size in (ADAM if given["method"] == "gt-adam" else PLAIN)]
+    for row, (given, _) in METHODS.items()
+}
+"""The candidate settings of each row, from which one is chosen."""
 
 
 def assign_images_to_ranks(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:

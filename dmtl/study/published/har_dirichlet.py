@@ -26,8 +26,16 @@ RULES = {
     "no exchange": ("", ""),
 }
 """The screen of each row, and its published accuracy without Byzantine ranks."""
+STEPS = (0.01, 0.03, 0.1)
 STEP = 0.03
-"""The best of 0.01, 0.03 and 0.1 for FedAvg. All rows take it, as in the published program."""
+
+
+def _make_settings(screen: str, attack: str = "", step_size: float = STEP) -> dict[str, Any]:
+    return {"screen": screen, "attack": attack, "step_size": step_size}
+
+
+CANDIDATES = {"all": [_make_settings("average", step_size=size) for size in STEPS]}
+"""The candidate settings. All rows take the step size that is best for FedAvg, as in the published program."""
 
 
 def _run_experiment(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
@@ -71,7 +79,7 @@ STUDY = Published(
             row,
             f"{column}, {metric}",
             published if column == "no attack" and metric == "mean" else "",
-            {"screen": screen, "attack": attack, "step_size": STEP},
+            _make_settings(screen, attack),
             metric,
         )
         for row, (screen, published) in RULES.items()

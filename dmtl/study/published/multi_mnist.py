@@ -24,7 +24,7 @@ METHODS: Mapping[str, tuple[str, float]] = {
     "UPGrad": ("upgrad", 0.3),
     "Nash-MTL": ("nash-mtl", 0.3),
 }
-"""The method of each row, and its initial step size, chosen from 0.1, 0.2, 0.3 and 0.5."""
+"""The method of each row, and its chosen initial step size."""
 ACCURACIES = {"single task": ("97.23", "95.90"), "uniform weights": ("96.46", "94.99"), "MGDA-UB": ("97.26", "95.90")}
 """The published accuracy on each of ``SIDES``. The other methods are more recent than the paper."""
 TWO_ROUND_METHODS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
@@ -33,6 +33,12 @@ TWO_ROUND_METHODS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
 
 def _make_settings(method: str, step_size: float) -> dict[str, Any]:
     return {"method": method, "step_size": step_size}
+
+
+CANDIDATES = {
+    row: [{**_make_settings(method, size), "held_out": True} for size in (0.1, 0.2, 0.3, 0.5)]
+    for row, (method, _) in METHODS.items()
+}
 
 
 def _make_config(path: Path, row_settings: Mapping[str, Any], seed: int, epochs: float) -> dict[str, Any]:

@@ -28,14 +28,20 @@ METHODS: Mapping[str, tuple[str, str, int, float, str]] = {
     "gradient tracking with Adam": ("gt-adam", "complete", 1, 0.01, ""),
     "the same, exponential graph": ("gt-adam", "exponential", 1, 0.01, ""),
 }
-"""For each row, the method, the graph, the local steps in a round, the chosen step size and the published accuracy.
-
-The step size is chosen from 0.01, 0.03 and 0.1, and for Adam from 0.005, 0.01 and 0.02.
-"""
+"""For each row, the method, the graph, the local steps in a round, the chosen step size and the published accuracy."""
+STEP_SIZES = {"gt-adam": (0.005, 0.01, 0.02), "": (0.01, 0.03, 0.1)}
 
 
 def _make_settings(method: str, graph: str, steps: int, step_size: float) -> dict[str, Any]:
     return {"method": f"{method}:steps={steps},step_size={step_size}", "graph": graph, "batch": IMAGES // steps}
+
+
+CANDIDATES = {
+    row: [_make_settings(method, graph, steps, size) for size in STEP_SIZES.get(method, STEP_SIZES[""])]
+    for row, (method, graph, steps, *_) in METHODS.items()
+    if row != "FedNova"
+}
+"""The candidate settings of each row, from which one is chosen."""
 
 
 @cache

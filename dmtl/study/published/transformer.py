@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from functools import cache, partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -54,11 +55,7 @@ METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
         {"compressor": "quantise:bits=4", "step_size": 0.003, "last": FINAL_STEP_RATIO},
     ),
 }
-"""The method and the conditions of each row.
-
-For the first two rows the step size is chosen from 0.0003, 0.001 and 0.003, and epsilon from 1e-8 and ``EPSILON``.
-Other rows take the settings of their method in the same table.
-"""
+"""The method and the conditions of each row."""
 LONG_STEPS = 1560
 """The steps of the longer training, which are 2.6 times those of the pretraining."""
 SYNCHRONOUS_CONDITIONS = {"steps": LONG_STEPS, "step_size": 0.009, "last": 0.06, "weight_decay": 0.25, "epsilon": 1e-8}
@@ -90,15 +87,31 @@ LONG_METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
     "... and without the correction": (LESS_MOMENTUM, RARE_EXCHANGE_CONDITIONS),
     "synchronous, without the pages of these two": ("all-reduce", {**SYNCHRONOUS_CONDITIONS, "without": [2, 5]}),
 }
-"""The method and the conditions of each row in the table of the longer training.
-
-Step size, weight decay and the share of the last step are chosen from (0.009, 0.011), (0.17, 0.25) and (0.03, 0.06) for
-the first row, and from (0.004, 0.006), (0.02, 0.25) and (0.03, 0.1) for the second.
-"""
+"""The method and the conditions of each row in the table of the longer training."""
 
 
 def _make_settings(method: str, conditions: Mapping[str, Any], step_size: float = STEP) -> dict[str, Any]:
     return {"method": method, "step_size": step_size, "epsilon": EPSILON, **conditions}
+
+
+CANDIDATES = {
+    row: [
+        _make_settings(METHODS[row][0], {"epsilon": epsilon}, size)
+        for size in (0.0003, 0.001, 0.003)
+        for epsilon in (1e-8, EPSILON)
+    ]
+    for row in ("synchronous, each step", "every 50 steps")
+} | {
+    row: [
+        _make_settings(*LONG_METHODS[row]) | {"step_size": size, "weight_decay": decay, "last": last}
+        for size, decay, last in product(*values)
+    ]
+    for row, values in {
+        "synchronous": ((0.009, 0.011), (0.17, 0.25), (0.03, 0.06)),
+        "every 52 steps, 4 bits": ((0.004, 0.006), (0.02, 0.25), (0.03, FINAL_STEP_RATIO)),
+    }.items()
+}
+"""The candidate settings of the tuned rows. Other rows take the settings of their method in the same table."""
 
 
 def load_text_rows() -> Mat:
