@@ -253,7 +253,9 @@ class Channel:
 
     def receive(self, inbox: Inbox, state: ChannelState, view: View) -> tuple[Inbox, ChannelState]:
         """Decode, delay and drop the messages that the transport delivered, and return them with the next state."""
-        if self.compressor is not None:
+        if self.compressor is not None and self.compressor._packs_whole_messages:
+            inbox = self._decode_inbox(inbox, self.compressor)
+        elif self.compressor is not None:
             inbox, copies = self._decompress_inbox(inbox, state.copies, view.round)
             state = state._replace(copies=copies)
         undelayed_inbox = inbox
@@ -346,6 +348,20 @@ class Channel:
             self._decompress(packed, shared_copies, np.flatnonzero(~find_silent(packed)), senders, rounds)
             copies = layout.unflatten(shared_copies)
         return layout.unflatten(packed), copies
+
+    def _decode_inbox(self, inbox: Inbox, encoding: Compressor) -> Inbox:
+        """Decode an inbox in a method's own encoding. The rank's own row is then what its neighbours have received."""
+        layout = self._find_layout(inbox.flat)
+        links = layout.tail
+        packed = np.ascontiguousarray(layout.flatten(inbox.flat))
+        raw_bytes = packed.view(np.uint8)[:, -self.size :]
+        block = encoding.unpack(raw_bytes, self._packed_shape[1], self.dtype).reshape(-1, *self.shape)
+        ages = links.flatten(inbox.age).copy()
+        missing_rows = layout.tail_entries[find_silent(links.flatten(inbox.messages)) | (ages < 0)]
+        if len(missing_rows):
+            block[missing_rows] = 0
+            block[missing_rows, -1, -1] = make_silence_marker(self.dtype)
+        return make_inbox(layout.unflatten(block), links.unflatten(ages))
 
     def _decompress_inbox(self, inbox: Inbox, copies: Copies | tuple[()], round: int) -> tuple[Inbox, Copies]:
         """Decompress an inbox, and return it with the updated copies."""

@@ -59,10 +59,6 @@ class Likelihood(Task):
         """
         return fit()
 
-    def _compute_misfits(self, models: Mat) -> Vec:
-        """Return the ``misfit`` (k,) of each of the ``models`` (k, d)."""
-        return np.array([self.misfit(model) for model in models])
-
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         """Return the ``expansion``, with a weight (m,) for each row in place of the first Kronecker factor.
 

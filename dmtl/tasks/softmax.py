@@ -136,15 +136,6 @@ class SoftmaxTask(ClassTask, Curved, Weighted):
     def _get_observations(self, keeps_sparse: bool = False) -> Observations:
         return self._make_observations("categorical", keeps_sparse, self.parts.train.y.argmax(axis=1))
 
-    def _compute_misfits(self, models: Mat) -> Vec:
-        """Return the sum of the training rows' losses (k,) for each of the ``models`` (k, d), by one matrix product."""
-        train = self.parts.train
-        weights_by_feature = models.reshape(len(models), train.x.shape[1], -1).swapaxes(0, 1)
-        scores = np.hsplit(_compute_scores(train.x, weights_by_feature.ravel()), len(models))
-        return np.array(
-            [apply_weights(train, compute_cross_entropies(model_scores, train.y)).sum() for model_scores in scores]
-        )
-
     def _compute_curvatures(self, w: Vec) -> tuple[Vec, Mat]:
         """Return the trace (m,) of each row's Hessian with respect to its scores, and the sum of these Hessians."""
         class_probabilities = compute_probabilities(_compute_scores(self.parts.train.x, w))

@@ -2,15 +2,14 @@
 
 import numpy as np
 import pytest
-import scipy.optimize
 
 import dmtl
 from dmtl.algorithms.auto.adaptive_gossip import method as adaptive
 from dmtl.algorithms.auto.adaptive_gossip import posteriors
-from dmtl.algorithms.auto.empirical_bayes import rows
 from dmtl.algorithms.wrappers._personalised import posterior
 from dmtl.planner.methods import default_method as _default_method
 from dmtl.settings.config import parse_config
+from dmtl.stats.linear import classifier
 from dmtl.stats.mixed import scaled_classifier
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -37,21 +36,15 @@ def count_calls(monkeypatch, owner, name):
 
 
 @pytest.mark.parametrize("offset", [0.0, 1e7])
-def test_preconditioned_steps_reach_the_same_classifier_sooner(tmp_path, monkeypatch, offset):
+def test_few_steps_in_single_precision_reach_the_exact_local_classifier(tmp_path, monkeypatch, offset):
     data = write_table(tmp_path, 8, offset)
     monkeypatch.setattr(scaled_classifier, "_MAX_ENTRIES", 0)
-    minimise = scipy.optimize.minimize
-    calls = []
-
-    def count_steps(objective, *arguments, **settings):
-        return minimise(lambda point: calls.append(1) or objective(point), *arguments, **settings)
-
-    monkeypatch.setattr(scipy.optimize, "minimize", count_steps)
-    exact_losses = measure_losses(data, "local:best=true", standardise="none")
-    exact_count = len(calls)
-    monkeypatch.setattr(rows, "_MANY_ENTRIES", 0)
-    np.testing.assert_allclose(measure_losses(data, "local:best=true", standardise="none"), exact_losses, rtol=5e-3)
-    assert 0 < len(calls) - exact_count < exact_count / 2
+    calls = count_calls(monkeypatch, classifier.ClassRows, "assess")
+    losses = measure_losses(data, "local:best=true", standardise="none")
+    assert 0 < len(calls) < 4 * 30
+    monkeypatch.setattr(classifier, "_MANY_PRODUCTS", np.inf)
+    monkeypatch.setattr(classifier, "_TOLERANCE", 1e-9)
+    np.testing.assert_allclose(losses, measure_losses(data, "local:best=true", standardise="none"), rtol=5e-3)
 
 
 @pytest.mark.parametrize("unit", [1.0, 1e25])
@@ -59,9 +52,9 @@ def test_single_precision_leaves_the_cross_validated_ridges_as_they_are(monkeypa
     rng = np.random.default_rng(0)
     x = unit * rng.normal(size=(100, 60))
     labels = np.eye(3)[x[:, :3].argmax(axis=1)]
-    modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
-    monkeypatch.setattr(scaled_classifier, "_MANY_COLUMNS", 100)
     exact_modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
+    monkeypatch.setattr(classifier, "_MANY_PRODUCTS", 0)
+    modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
     np.testing.assert_allclose(x @ modes[:, :-1], x @ exact_modes[:, :-1], atol=1e-2)
 
 
@@ -69,9 +62,11 @@ def test_single_precision_leaves_the_cross_validated_ridges_as_they_are(monkeypa
 def test_gossip_keeps_its_gain_with_fewer_searches_in_single_precision(tmp_path, monkeypatch, classes):
     data = write_table(tmp_path, classes, count=4000)
     calls = count_calls(monkeypatch, posteriors._OfClasses, "_condition")
+    monkeypatch.setattr(adaptive, "_PERIOD_GROWTH", 100)
     exact_loss = measure_losses(data, "gossip").mean()
     exact_count = len(calls)
-    monkeypatch.setattr(posteriors, "_MANY_PRODUCTS", 0)
+    monkeypatch.setattr(classifier, "_MANY_PRODUCTS", 0)
+    monkeypatch.setattr(posterior, "_MANY_PRODUCTS", 0)
     monkeypatch.setattr(adaptive, "LARGE_WORK", 0)
     monkeypatch.setattr(posterior, "LARGE_WORK", 0)
     loss = measure_losses(data, "gossip").mean()

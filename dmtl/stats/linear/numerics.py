@@ -23,10 +23,3 @@ def compute_median(values: Mat) -> Vec:
     sorted_values = np.sort(values, axis=0)
     median: Vec = (sorted_values[(len(values) - 1) // 2] + sorted_values[len(values) // 2]) / 2
     return median
-
-
-def multiply_stack(stack: Mat, matrix: Mat) -> Mat:
-    """Return ``stack @ matrix`` in the precision of the matrix. One in single precision is read once for all blocks."""
-    if matrix.dtype != np.float32:
-        return stack @ matrix
-    return (stack.astype(np.float32, copy=False).reshape(-1, len(matrix)) @ matrix).reshape(*stack.shape[:-1], -1)

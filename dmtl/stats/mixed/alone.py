@@ -46,6 +46,8 @@ class Alone(NamedTuple):
     """() The share of the scaled classifier in ``model``."""
     confidence: Vec = np.ones(())
     """() The factor on a classifier's final scores. It is below 1 if a column may separate the classes by chance."""
+    held_out_loss: Vec = np.full((), np.inf)
+    """() The ``Candidates.held_out_loss`` of a softmax model."""
 
     def compute_prior(self, design: Design) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a square root (d, d) of its covariance, in units of the noise."""
@@ -142,7 +144,8 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
         models = np.column_stack((models, levels - np.vecdot(means, models)))
         variances = np.column_stack((variances, np.full(len(row_counts), LEVEL_PRIOR_VARIANCE)))
     log_gains = log_evidence - chosen_evidence
-    return Alone(models, variances, means, is_varying, log_gains, np.zeros_like(log_gains), np.ones_like(log_gains))
+    classifier_fields = np.full((3, len(log_gains)), [[0.0], [1.0], [np.inf]])
+    return Alone(models, variances, means, is_varying, log_gains, *classifier_fields)
 
 
 def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool) -> _Ridges:

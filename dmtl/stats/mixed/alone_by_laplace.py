@@ -18,7 +18,7 @@ from dmtl.stats.mixed.alone import Alone, find_own_scales
 from dmtl.stats.mixed.marginal import MANY_PARAMETERS
 from dmtl.stats.mixed.own_model import fit_alone_by_laplace
 from dmtl.stats.mixed.pooled import fit_ridge
-from dmtl.stats.mixed.scaled_classifier import mix_in_scaled_classifier
+from dmtl.stats.mixed.scaled_classifier import fit_candidates
 from dmtl.stats.mixed.sparse import compute_log_prior, count_selection_steps, select_forward
 from dmtl.stats.mixed.summary import Design
 
@@ -36,8 +36,12 @@ def average_own_models(rows: Observations, common_ridge: Alone, design: Design) 
     average = _average_by_evidence(rows, common_ridge, design)
     if rows.family == "bernoulli":
         return average
-    model, share = mix_in_scaled_classifier(average.model, rows, design)
-    return average._replace(model=model, scaled_share=np.array(share))
+    candidates = fit_candidates(rows, design, design.parameters)
+    return average._replace(
+        model=candidates.mix(average.model),
+        scaled_share=np.array(candidates.scaled_share),
+        held_out_loss=np.array(candidates.held_out_loss),
+    )
 
 
 def _average_by_evidence(rows: Observations, common_ridge: Alone, design: Design) -> Alone:

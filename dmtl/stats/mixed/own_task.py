@@ -32,7 +32,7 @@ from dmtl.stats.mixed.own_model import OwnModel, moderate_confidence
 from dmtl.stats.mixed.posterior import find_posteriors
 from dmtl.stats.mixed.propagation import propagate_expectations
 from dmtl.stats.mixed.rare_outcomes import rescale_slope_information, summarise_ranges
-from dmtl.stats.mixed.scaled_classifier import mix_in_scaled_classifier
+from dmtl.stats.mixed.scaled_classifier import Candidates, fit_candidates
 from dmtl.stats.mixed.span import RowSpan
 from dmtl.stats.mixed.summary import Design, PseudoRows, factorise_all, summarise_least_squares
 
@@ -63,7 +63,14 @@ class OwnTask:
         _, root = self.ridge.compute_prior(self.design)
         covariance = RowSpan(self.rows, len(root)).condition(root @ root.T, self.ridge.model)
         model = moderate_confidence(self.rows, self.ridge.model, covariance)
-        return self.ridge.confidence * mix_in_scaled_classifier(model, self.rows, self.design)[0]
+        return self.ridge.confidence * self.candidates.mix(model)
+
+    @cached_property
+    def candidates(self) -> Candidates:
+        """The cross-validated classifiers of a logistic task. Those of a softmax task are a part of its ``ridge``."""
+        if isinstance(self.rows, Summary) or self.rows.family != "bernoulli":
+            return Candidates(held_out_loss=float(self.ridge.held_out_loss))
+        return fit_candidates(self.rows, self.design, self.design.parameters)
 
     @cached_property
     def first_summary(self) -> Summary:

@@ -20,16 +20,17 @@ mislead both the scales and the folds, so a task with such groups gets no candid
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.likelihood import LEVEL_VAR
-from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, multiply_stack, normalise_log_weights
-from dmtl.stats.linear.spectrum import CentredRows
+from dmtl.stats.linear.classifier import fit_classifiers
+from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
 from dmtl.stats.mixed.alone import find_own_scales
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 from dmtl.stats.mixed.summary import Design
@@ -49,7 +50,10 @@ _MAX_ORIGINALS = 1000
 _ENOUGH_VALIDATED_ROWS = 200
 _TEMPERING = 0.5
 """The power of the held-out likelihood that weighs a model. It is below 1, since a few outliers decide a log loss."""
-_STEPS = 60
+_MAX_LAG = 8.0
+"""A model whose held-out log loss trails by this much, in rows of mean weight, is not fitted in further folds."""
+_MIN_SHARE = 0.02
+"""A model with a smaller share is not fitted to all rows. Of the at most 15 models, the best always has more."""
 _MANY_COLUMNS = 50
 _SMALL_VARIANCES = np.array([0.01, 3.0])
 """These are tried too if no features are known to separate the classes. The first leaves only the intercepts."""
@@ -61,20 +65,37 @@ _MAX_ENTRIES = 2**21
 """The size of the largest table that gets the candidate, which needs dense copies of it."""
 
 
-def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> tuple[Vec, float]:
-    """Return the average of the candidates and the task's other ``model``, and the scaled classifier's share.
+class Candidates(NamedTuple):
+    """The result of cross-validating the candidates against a plain ridge."""
 
-    The model has a score per class or per contrast, and the ``rows`` may be sparse. The share is 0 unless the task has
-    classes, an intercept, independent rows, and features that separate the classes beyond chance.
+    weighted_sum: Vec | float = 0.0
+    """(d,) The sum of the candidates times their shares."""
+    rival_share: float = 1.0
+    """The share that is left for the task's other models."""
+    scaled_share: float = 0.0
+    """The share of the scaled classifier."""
+    held_out_loss: float = np.inf
+    """The least log loss of all these models in the folds of ``cross_validate``, or infinity if none was tried."""
+
+    def mix(self, model: Vec) -> Vec:
+        """Return the average (d,) of the candidates and the task's other ``model``."""
+        return self.rival_share * model + self.weighted_sum
+
+
+def fit_candidates(rows: Observations, design: Design, size: int) -> Candidates:
+    """Weigh the candidates by cross-validation, and fit those with a share to all ``rows``, which may be sparse.
+
+    Models have the length ``size``, with a score per class or per contrast. Candidates get no share unless the task has
+    classes, an intercept, independent rows, and many features or some that separate the classes beyond chance.
     """
     if not (design.has_intercept and can_cross_validate(rows, design.scores)):
-        return model, 0.0
+        return Candidates()
     x: Any = rows.x[:, :-1]
     labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(design.scores + 1))
     has_scaled = _has_separating_features(x, labels)
     has_units = isinstance(x, np.ndarray) and x.shape[1] >= _MANY_COLUMNS and len(x) >= 2 * FOLDS
     if not (has_scaled or has_units):
-        return model, 0.0
+        return Candidates()
     x = x if isinstance(x, np.ndarray) else x.toarray()
     units = np.ones(x.shape[1])
     if rows.deviations is not None and len(rows.deviations) == len(units):  # A task may have made other columns.
@@ -88,21 +109,30 @@ def mix_in_scaled_classifier(model: Vec, rows: Observations, design: Design) -> 
         proposals = (plain_scales, True), (separating_scales, has_scaled), (units * (plain_scales > 0), has_units)
         return [scales for scales, is_used in proposals if is_used]
 
-    def fit_classifiers(x: Mat, labels: Mat) -> Block:
-        return np.array([_fit_modes(x, labels, scales, variances) for scales in list_scales(x, labels)])
+    def fit_models(is_wanted: Mask, x: Mat, labels: Mat) -> Block:
+        """Return a model for each of the scales and variances, which is 0 unless it ``is_wanted``."""
+        models = np.zeros((*is_wanted.shape, x.shape[1] + 1, labels.shape[1]))
+        for index, scales in enumerate(list_scales(x, labels)):
+            if is_wanted[index].any():
+                models[index, is_wanted[index]] = _fit_modes(x, labels, scales, variances[is_wanted[index]])
+        return models
 
-    losses = cross_validate(fit_classifiers, x, labels)
+    is_racing = np.ones((1 + has_scaled + has_units, len(variances)), bool)
+    losses = cross_validate(partial(fit_models, is_racing), x, labels, is_racing)
     if not has_scaled and losses[1].min() > losses[0, 0] - _MIN_GAIN:
-        return model, 0.0
-    rival_shares, *candidate_shares = weigh_by_losses(losses.ravel()).reshape(losses.shape)
-    modes = [_fit_modes(x, labels, scales, variances) for scales in list_scales(x, labels)[1:]]
-    candidate: Mat = np.tensordot(candidate_shares, modes, 2)
+        return Candidates()
+    shares = weigh_by_losses(losses.ravel()).reshape(losses.shape)
+    shares *= shares >= _MIN_SHARE
+    shares /= shares.sum()
+    rival_share = float(shares[0].sum())
+    shares[0] = 0
+    candidate: Mat = np.tensordot(shares, fit_models(shares > 0, x, labels), 2)
     if rows.family == "bernoulli":
         candidate = np.diff(candidate)
-    elif candidate.size > model.size:
+    elif candidate.size > size:
         candidate = candidate @ make_class_contrasts(design.scores + 1)
-    average: Vec = rival_shares.sum() * model + candidate.ravel()
-    return average, float(candidate_shares[0].sum()) if has_scaled else 0.0
+    scaled_share = float(shares[1].sum()) if has_scaled else 0.0
+    return Candidates(candidate.ravel(), rival_share, scaled_share, float(losses.min()))
 
 
 def can_cross_validate(rows: Observations, scores: int) -> bool:
@@ -160,16 +190,28 @@ def fit_both_classifiers(x: Mat, labels: Mat) -> Block:
     return np.array([_fit_modes(x, labels, scales) for scales in _propose_scales(x, labels)])
 
 
-def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat) -> Mat:
-    """Return the held-out log losses (...) of the models (..., p + 1, classes) that ``fit`` makes of some rows."""
+def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat, is_racing: Mask | None = None) -> Mat:
+    """Return the held-out log losses (...) of the models (..., p + 1, classes) that ``fit`` makes of some rows.
+
+    A model that falls far behind is cleared in the mask ``is_racing`` (...), so that ``fit`` may leave it out. It then
+    keeps its lag per row behind the leader.
+    """
     folds = _assign_folds(x, labels.argmax(axis=1))
     losses: Mat = np.zeros(())
     for fold in range(FOLDS):
         is_held_out = folds == fold
         models = fit(x[~is_held_out], labels[~is_held_out])
         scores = x[is_held_out] @ models[..., :-1, :] + models[..., -1:, :]
-        surprises = np.logaddexp.reduce(scores, axis=-1, keepdims=True) - scores
-        losses = losses + (surprises * labels[is_held_out]).sum(axis=(-2, -1))
+        scores -= scores.max(axis=-1, keepdims=True)
+        surprises = np.log(np.exp(scores).sum(axis=-1, keepdims=True)) - scores
+        fold_losses = (surprises * labels[is_held_out]).sum(axis=(-2, -1))
+        if is_racing is not None and fold:
+            leader = np.where(is_racing, losses, np.inf).argmin()
+            lagging_losses = fold_losses.flat[leader] + (losses - losses.flat[leader]) / fold
+            fold_losses = np.where(is_racing, fold_losses, lagging_losses)
+        losses = losses + fold_losses
+        if is_racing is not None:
+            is_racing &= losses <= losses[is_racing].min() + _MAX_LAG * labels.sum() / np.count_nonzero(labels)
         if (folds <= fold).sum() >= _ENOUGH_VALIDATED_ROWS:
             break
     return losses
@@ -197,47 +239,7 @@ def _assign_folds(x: Mat, classes: NDArray[np.intp]) -> NDArray[np.intp]:
 
 
 def _fit_modes(x: Mat, labels: Mat, scales: Vec, variances: Vec = _SCORE_VARIANCES) -> Block:
-    """Approximate the posterior modes (g, p + 1, classes) of a softmax model, for g ``variances`` of the scores."""
-    weights = labels.sum(axis=1)
-    centre = weights @ x / weights.sum()
-    scaled_x = (x - centre) * scales
-    axes = find_axes(scaled_x, weights)
-    coordinates = np.vstack((axes @ scaled_x.T, np.ones(len(x))))
-    squares = coordinates**2 @ weights
-    precisions = np.full((len(variances), 1, len(squares)), 1 / LEVEL_VAR)
-    precisions[..., :-1] = (squares[:-1].sum() / weights.sum() or 1.0) / variances[:, None, None]
-    if x.shape[1] >= _MANY_COLUMNS:  # So few steps leave a far larger error than single precision does.
-        coordinates = coordinates.astype(np.float32)
-    modes = fit_on_axes(coordinates, labels, precisions, 0.0, _STEPS)
-    slopes = modes[..., :-1] @ axes * scales
-    models: Block = np.concatenate((slopes, modes[..., -1:] - slopes @ centre[:, None]), axis=-1).mT
-    return models
-
-
-def find_axes(x: Mat, weights: Vec) -> Mat:
-    """Return the principal axes (k, p) of the weighted rows ``x``, around zero."""
-    rows = CentredRows(x, weights, has_intercept=False)
-    spectrum = rows.decompose(np.zeros(len(x)), CANCELLATION_TOLERANCE * rows.gram.trace())
-    return spectrum.combine(spectrum.vectors)
-
-
-def fit_on_axes(coordinates: Mat, labels: Mat, precisions: Block, offsets: Mat | float, steps: int) -> Block:
-    """Approximate the modes (g, classes, k) of a softmax model under g priors around zero with these ``precisions``.
-
-    The rows have the ``coordinates`` (k, m) on their principal axes, and ``offsets`` (classes, m) in their scores. The
-    steps are accelerated, and use Böhning's bound on the Hessian, which is diagonal on these axes.
-    """
-    weights = labels.sum(axis=1)
-    step_sizes = 1 / (precisions + coordinates**2 @ weights / 2)
-    dtype = coordinates.dtype  # The steps have the precision of the rows.
-    weights, labels, precisions, step_sizes = (a.astype(dtype) for a in (weights, labels, precisions, step_sizes))
-    modes = np.zeros((len(precisions), labels.shape[1], len(coordinates)), dtype)
-    points = modes
-    for step in range(steps):
-        scores = multiply_stack(points, coordinates) + offsets
-        odds = np.exp(scores - scores.max(axis=1, keepdims=True))
-        residuals = odds * (weights / odds.sum(axis=1, keepdims=True)) - labels.T
-        previous_modes = modes
-        modes = points - step_sizes * (multiply_stack(residuals, coordinates.T) + precisions * points)
-        points = modes + step / (step + 3) * (modes - previous_modes)
-    return modes
+    """Return the posterior modes (g, p + 1, classes) of a softmax model, for g ``variances`` of the scores."""
+    shares = labels.sum(axis=1) / labels.sum()
+    spread = shares @ np.square((x - shares @ x) * scales).sum(axis=1)
+    return fit_classifiers(x, labels, scales, variances / (spread or 1.0), LEVEL_VAR)

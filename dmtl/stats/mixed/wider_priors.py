@@ -15,11 +15,11 @@ import numpy as np
 
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.mixed import scaled_classifier as scaled
 
 _WIDTHS = 4.0 ** np.arange(5)
 """The factors of the prior's variances."""
-_STEPS = 100
 _LEAD = 3.5
 """The summed log loss by which a wider prior must lead to get the weight of the method's own model."""
 _MAX_WORK = 2.5e6
@@ -58,7 +58,5 @@ def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec, needs_gain: 
 def _fit_widths(mean: Mat, deviations: Vec, x: Mat, labels: Mat) -> Block:
     """Return the modes (g, q, classes) under the priors N(``mean``, width ``deviations``^2) of all ``_WIDTHS``."""
     x = np.column_stack((x, np.ones(len(x))))
-    axes = scaled.find_axes(x * deviations, labels.sum(axis=1)) * deviations
-    moves = scaled.fit_on_axes(axes @ x.T, labels, 1 / _WIDTHS[:, None, None], (x @ mean).T, _STEPS)
-    modes: Block = mean + (moves @ axes).mT
+    modes: Block = mean + fit_classifiers(x, labels, deviations, _WIDTHS, offsets=x @ mean)[:, :-1]
     return modes

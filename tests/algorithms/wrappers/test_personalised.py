@@ -119,7 +119,7 @@ def test_decompose_gives_constant_features_axes_of_their_own():
 def test_softmax_computes_the_misfits_of_many_models_at_once():
     task = make_tasks("three")[0]
     models = np.random.default_rng(0).normal(size=(4, task.dim))
-    np.testing.assert_allclose(task._compute_misfits(models), [task.misfit(model) for model in models])
+    np.testing.assert_allclose(Geometry(task).compute_misfits(models), [task.misfit(model) for model in models])
 
 
 def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypatch):

@@ -19,7 +19,8 @@ starts at the model that it learns alone, and proposes that. In its update t it 
     p_k  = c + (m_t - c) / (1 + t / 20), shrunk a little towards zero
 
 The *echo* is the part of c that stems from the rank's own rows, which would otherwise count twice. The steps shorten so
-that honest proposals draw together, which leaves a false one less room inside the screen.
+that honest proposals draw together, which leaves a false one less room inside the screen. The centre
+then moves less, so m_t and v_k are renewed only in one of 1 + t / 10 updates, and at least in one of 12.
 
 A rank renews its scales twice. A classifier takes them from the centre. A regression has an exact evidence, by which it
 chooses among those scales, equal ones, and those of the proposals' spread.
@@ -30,5 +31,5 @@ own model if its neighbours are unlike it. An attacker who knows the rows can fo
 guarantee. That comes from the last step, in ``wrappers/_personalised/limiting_step.py``.
 
 **The files.** ``method`` has the round, ``posteriors`` computes m_t and v_k, and ``unlike`` has the check of a
-classifier. ``auto.feature_scales`` estimates S.
+classifier. ``auto.feature_scales`` estimates S, and ``stats.linear.classifier`` finds a classifier's modes.
 """

@@ -51,6 +51,8 @@ _SETTLED_VOTE = 0.1
 """The change of a vote below which it has settled."""
 _SETTLED_PERIOD = 12
 """A rank that has settled conditions its posterior only in one of this many updates."""
+_PERIOD_GROWTH = 10
+"""Other ranks wait one update longer after each of this many."""
 _LARGE_PERIOD = 3
 """A large classifier does so in one of this many. It divides ``_RENEWALS`` and ``_SETTLED_PERIOD``."""
 
@@ -92,6 +94,7 @@ class AdaptiveGossip(Algorithm[State]):
     2. takes the median of their votes on two variances, those of a task's slopes and of its level around c;
     3. computes its posterior mean x under that prior, and votes for the variances that its own rows suggest;
     4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
+    It takes steps 2 and 3 only in one of 1 + t / 10 rounds, and at least in one of 12.
     After 6 and 12 rounds, features with large slopes in c get more of the variance. For least squares the evidence
     decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
     A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. A classifier
@@ -174,6 +177,7 @@ class AdaptiveGossip(Algorithm[State]):
         echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_source) * state.echo
         is_regression = cast(Likelihood, task).has_noise
         period = 1 if is_regression else either(task.training_rows * task.dim > LARGE_WORK, _LARGE_PERIOD, 1)
+        period = _lengthen_period(period, state.updates)
         if state.updates % either(state.is_settled, _SETTLED_PERIOD, period):
             return _propose(state, centre, echo, task)
 
@@ -266,6 +270,17 @@ def _check_likeness(state: State, messages: Block, is_valid: Mask, task: Task) -
     from dmtl.algorithms.auto.adaptive_gossip.unlike import are_neighbours_unlike  # Regressions need not load it.
 
     return are_neighbours_unlike(task, messages[is_valid, 0])
+
+
+def _lengthen_period(period: int, updates: int) -> int:
+    """Return the updates between two posteriors, which are at least ``period``, and more as the steps shorten.
+
+    Until the proposals have followed a mode, the centre has not moved enough for a new one.
+    """
+    longer_period = either(
+        updates < (_SETTLED_PERIOD - 1) * _PERIOD_GROWTH, 1 + updates // _PERIOD_GROWTH, _SETTLED_PERIOD
+    )
+    return either(period < longer_period, longer_period, period)
 
 
 def _propose(state: State, centre: Vec, echo: Vec, task: Task) -> State:

@@ -23,9 +23,10 @@ from dmtl.algorithms.auto.feature_scales import MIN_LEVEL_VARIANCE
 from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
-from dmtl.core.types import Block, Mat, Vec
+from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import to_dense
-from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, multiply_stack, normalise_log_weights
+from dmtl.stats.linear.classifier import ClassRows, Fit, choose_precision
+from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
 from dmtl.stats.linear.posterior import PosteriorGrid, compute_posteriors
 from dmtl.stats.linear.ridge_prior import compute_log_prior
 from dmtl.stats.linear.spectrum import CentredRows, Spectrum
@@ -67,13 +68,6 @@ _SETTLED_SCORES = 0.005
 _COST_TOLERANCE = 1e-3
 """The decrease of a negative log posterior below which no further search or step follows."""
 _NEWTON_STEPS = 2
-_ALONE_SEARCHES = 3
-_MAX_ROTATED_AXES = 200
-"""With more axes, the Hessian counts as diagonal along them. That changes the evidence, but not the mode."""
-_MANY_PRODUCTS = 2**21
-"""A classifier with more rows times parameters reads its rows in single precision."""
-_STEP_LENGTHS = (1.0, 0.3, 0.05, 0.005)
-"""The multiples of a Newton step that the line search tries, until the costs rise again."""
 
 
 class Conditioned(NamedTuple):
@@ -236,17 +230,6 @@ def _compute_grid_prior(grid: Vec, vote: float) -> Vec:
     return probabilities
 
 
-class _Modes(NamedTuple):
-    """The posterior modes under g priors."""
-
-    deviations: Block
-    """(g, r + 1, c) The deviations of the modes from the centre, along the axes and then along the level."""
-    log_evidence: Vec
-    """(g,) The log evidence of each prior."""
-    level_variances: Vec
-    """(g,) The posterior variance of the level of a class."""
-
-
 class _OfClasses(OwnPosterior):
     """Laplace's approximation for classification, with a Hessian that is a Kronecker product over rows and classes.
 
@@ -267,179 +250,99 @@ class _OfClasses(OwnPosterior):
     def _prepare(self, spectrum: Spectrum) -> None:
         rows = self._rows
         classes = self.task.dim // rows.x.shape[1]
-        self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
+        labels = rows.y[None] if classes == 1 else np.equal.outer(np.arange(classes), rows.y)
         table = to_dense(rows.x, "'adaptive-gossip'")[:, : self._features]
-        coordinates = (table - self._mean_row) @ (self._axes * self.scales).T
-        self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
-        if len(table) * self.task.dim > _MANY_PRODUCTS:
-            self._design = self._design.astype(np.float32)
-            self._labels = np.asfortranarray(self._labels)
-        centred_labels = self._labels - np.average(self._labels, axis=0, weights=self._weights)
-        self.leverage = self._estimate_leverage(coordinates)
-        self._absorbed_scores = _ABSORBED_MARGIN * self.leverage * (2 if classes == 1 else 1) * centred_labels
+        dtype = choose_precision(len(table), len(self._axes), classes)
+        coordinates = np.full((len(self._axes) + 1, len(table)), self._has_level, dtype)
+        np.matmul((self._axes * self.scales).astype(dtype), (table - self._mean_row).astype(dtype).T, coordinates[:-1])
+        self._class_rows = ClassRows(coordinates, labels, self._weights)
+        centred_labels = labels - np.average(labels, axis=1, weights=self._weights, keepdims=True)
+        self.leverage = self._estimate_leverage(spectrum.values)
+        margin = _ABSORBED_MARGIN * self.leverage * (2 if classes == 1 else 1)
+        self._absorbed_scores = (margin * centred_labels).astype(dtype)
 
-    def _estimate_leverage(self, coordinates: Mat) -> float:
+    def _estimate_leverage(self, squares: Vec) -> float:
         """Return a row's leverage on the centre, from the effective number of features and the rows of all tasks.
 
-        That number is tr(S)^2 / tr(S^2) for the features' covariance S, without the bias of few rows.
+        That number is tr(S)^2 / tr(S^2) for the features' covariance S, without the bias of few rows. S has the
+        eigenvalues ``squares``, up to a factor.
         """
         count = self._weights.sum()
-        squares = np.einsum("m,mr,mr->r", self._weights, coordinates, coordinates)
         concentration = np.square(squares / (squares.sum() + _TINY)).sum() - 1 / max(count - 1, 1)
         return float(1 / (1 + SHARING_TASKS * count * max(concentration, 1 / max(self._features, 1))))
 
-    def _compute_ridge_evidence(self) -> float:
-        zero_scores = np.zeros(self._labels.shape)
-        deviation = np.zeros((self._design.shape[1], self._labels.shape[1]))
-        log_evidence = np.full(len(_ALONE_VARIANCES), -np.inf)
-        for index, variance in enumerate(_ALONE_VARIANCES):
-            for _ in range(_ALONE_SEARCHES):
-                ridge = self._find_modes(zero_scores, np.array([variance, LEVEL_VAR]), np.ones(1), deviation)
-                (deviation,) = ridge.deviations
-                change = ridge.log_evidence[0] - log_evidence[index]
-                log_evidence[index] = ridge.log_evidence[0]
-                if abs(change) < _COST_TOLERANCE:
-                    break
-        return float(np.logaddexp.reduce(log_evidence)) - log(len(log_evidence))
+    def _list_deviations(self, slope_variance: float, level_variance: float) -> Vec:
+        """Return the prior standard deviations (r + 1,) of the coordinates and of the level."""
+        return np.sqrt(np.append(np.full(len(self._axes), slope_variance / max(self._features, 1)), level_variance))
 
-    def _compute_scores(self, model: Vec) -> Mat:
-        """Return the scores (m, c) of the rows under a ``model`` (d,)."""
-        if self._design.dtype == np.float32:
-            return _multiply(self._design, np.vstack(self._to_coordinates(model)))
-        return _multiply(self._rows.x, model.reshape(self._rows.x.shape[1], -1))
+    def _compute_ridge_evidence(self) -> float:
+        rows = self._class_rows
+        deviations = np.array([self._list_deviations(variance, LEVEL_VAR) for variance in _ALONE_VARIANCES])
+        precisions = deviations[:, None] ** -2
+        start = np.zeros((len(rows.labels), deviations.shape[1]))
+        modes = rows.find_modes(start, rows.assess(np.zeros_like(rows.labels)), precisions)
+        log_evidence = [
+            rows.decompose_hessian(probabilities, deviations[index]).compute_log_evidence(cost, precisions[[index]])
+            for index, (probabilities, cost) in enumerate(
+                zip(rows.assess(rows.score(modes.points)).probabilities, modes.costs, strict=True)
+            )
+        ]
+        return float(np.logaddexp.reduce(log_evidence, axis=None)) - log(len(log_evidence))
+
+    def _to_point(self, model: Vec) -> Mat:
+        """Return the coordinates and the level (c, r + 1) of a ``model`` (d,)."""
+        return np.vstack(self._to_coordinates(model)).T
 
     def stretch(self, centre: Vec) -> Vec:
         """Return the ``centre`` (d,) after one Newton step on a common factor of its slopes."""
+        rows = self._class_rows
         weights = self._weights
-        scores = self._compute_scores(centre.astype(np.float64, copy=False)) - self._absorbed_scores
-        probabilities = self._predict_probabilities(scores)
-        changes = scores - self._has_level * (weights @ scores) / weights.sum()
-        if changes.shape[1] > 1:
-            changes -= changes.mean(axis=1, keepdims=True)
-        prior_gradient = weights @ np.vecdot(changes, changes) / (weights.sum() * _SCORE_VARIANCE)
-        gradient = weights @ np.vecdot(probabilities - self._labels, changes) + prior_gradient
-        curvature = weights @ (np.vecdot(probabilities, changes**2) - np.vecdot(probabilities, changes) ** 2)
-        step = float(gradient / (curvature + 1 / _STRETCH_VARIANCE))
+        scores = rows.score(self._to_point(centre.astype(np.float64, copy=False))) - self._absorbed_scores
+        probabilities = rows.assess(scores).probabilities
+        changes = scores - (self._has_level * (scores @ weights) / weights.sum()).astype(scores.dtype)[:, None]
+        if len(changes) > 1:
+            changes -= changes.mean(axis=0)
+        errors = probabilities - rows.labels + changes / float(weights.sum() * _SCORE_VARIANCE)
+        gradient = (errors * changes).sum(axis=0) @ weights
+        step = float(gradient / (rows.compute_curvatures(probabilities, changes) + 1 / _STRETCH_VARIANCE))
         return self.multiply_slopes(centre, 1 - min(max(step, -_MAX_STRETCH), _MAX_STRETCH))
 
     def has_settled(self, mode: Vec, last_mode: Vec) -> bool:
-        return bool(np.square(self._compute_scores(mode - last_mode)).mean() < _SETTLED_SCORES**2)
+        squares = np.square(self._to_point(mode - last_mode)).mean(axis=0) @ self._class_rows.mean_squares
+        return bool(squares < _SETTLED_SCORES**2)
 
     def _count_uncertain_rows(self, scores: Mat) -> float:
         """Return the number of rows with equally probable classes that have the curvature of these ``scores``."""
-        probabilities = self._predict_probabilities(scores)
-        classes = scores.shape[1]
-        max_curvature = 1 / 4 if classes == 1 else 1 - 1 / classes
-        return float(self._weights @ np.vecdot(probabilities, 1 - probabilities) / max_curvature)
+        probabilities = self._class_rows.assess(scores).probabilities
+        max_curvature = 1 / 4 if len(scores) == 1 else 1 - 1 / len(scores)
+        return float((probabilities * (1 - probabilities)).sum(axis=0) @ self._weights / max_curvature)
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
-        scores = self._compute_scores(centre)
-        uncertain_rows = 1 + self._count_uncertain_rows(scores - self._absorbed_scores)
+        """Search from the last mode, or from the centre if that is likelier. The next search goes on from there."""
+        rows = self._class_rows
+        starts = np.array([self._to_point(centre), self._to_point(last_mode - centre)])
+        scores = rows.score(starts)
+        scores[1] += scores[0]
+        starts[0] = 0
+        uncertain_rows = 1 + self._count_uncertain_rows(scores[0] - self._absorbed_scores)
         min_variances = np.array([max(self._features, 1), MIN_LEVEL_VARIANCE * self._weights.sum()]) / uncertain_rows
         min_variances = np.fmin(min_variances, _LARGEST_CLASS_VARIANCE)
         variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
         factors = np.maximum(_FACTORS, min_variances[0] / variances[0])
-        modes = self._find_modes(scores, variances, factors, np.vstack(self._to_coordinates(last_mode - centre)))
-        (weights,), (log_evidence,) = normalise_log_weights((modes.log_evidence + _LOG_FACTOR_PRIOR)[None])
-        deviation = np.tensordot(weights, modes.deviations, 1)
+        deviations = self._list_deviations(*variances)
+        precisions = 1 / (factors[:, None, None] * deviations**2)
+        fits = rows.assess(scores)
+        best = (fits.misfits + np.square(starts / deviations).sum(axis=(1, 2)) / 2).argmin()
+        fit = Fit(*(field[best] for field in fits))
+        hessian = rows.decompose_hessian(fit.probabilities, deviations)
+        points, costs = rows.find_modes(starts[best], fit, precisions, _NEWTON_STEPS, _COST_TOLERANCE, hessian)
+        log_weights = hessian.compute_log_evidence(costs, precisions) + _LOG_FACTOR_PRIOR
+        (weights,), (log_evidence,) = normalise_log_weights(log_weights[None])
+        deviation = np.tensordot(weights, points, 1).T
         mode = centre + self._to_model(deviation[:-1], deviation[-1])
-        level_variance = weights @ (np.square(modes.deviations[:, -1]).mean(axis=1) + modes.level_variances)
-        own_vote = np.array([weights @ np.log(factors * variances[0]), np.log(level_variance)])
+        level_variances = np.square(points[..., -1]).mean(axis=1) + hessian.compute_last_variances(precisions)
+        own_vote = np.array([weights @ np.log(factors * variances[0]), np.log(weights @ level_variances)])
         return Conditioned(mode, own_vote, float(log_evidence))
-
-    def _find_modes(self, scores: Mat, variances: Vec, factors: Vec, start: Mat) -> _Modes:
-        """Approximate the modes around a centre with these ``scores`` (m, c), for ``factors`` times ``variances``.
-
-        All searches begin at the deviation ``start`` (r + 1, c), or at the centre if that is likelier, and share the
-        Hessian there. A few steps suffice, because the next round goes on from their result.
-        """
-        scales = np.sqrt(np.append(np.full(len(start) - 1, variances[0] / max(self._features, 1)), variances[1]))
-        scales = scales[:, None]
-        design = self._design
-        precisions = 1 / factors[:, None, None]
-        starts = np.array([0 * start, start / scales])
-        start_scores = np.stack([scores, scores + _multiply(design, start)])
-        start_costs = self._compute_costs(starts, start_scores, 1.0)
-        best = start_costs.argmin()
-        row_axes, class_axes, curvatures = self._decompose_hessian(scales, start_scores[best])
-        is_diagonal = len(row_axes) > _MAX_ROTATED_AXES
-        points = starts[[best]]
-        point_scores = start_scores[best, None]
-        costs = start_costs[best] + (1 / factors - 1) * np.square(points).sum() / 2
-        for _ in range(_NEWTON_STEPS):
-            errors = self._weights[:, None] * (self._predict_probabilities(point_scores) - self._labels)
-            gradients = scales * _multiply(design.T, errors) + precisions * points
-            gradients = (gradients if is_diagonal else row_axes.T @ gradients) @ class_axes
-            steps = gradients / (precisions + curvatures)
-            steps = (steps if is_diagonal else row_axes @ steps) @ class_axes.T
-            score_steps = _multiply(design, scales * steps)
-            lengths = np.zeros_like(precisions)
-            last_costs = costs
-            for length in _STEP_LENGTHS:
-                trial_costs = self._compute_costs(
-                    points - length * steps, point_scores - length * score_steps, precisions
-                )
-                is_better = trial_costs < costs
-                lengths[is_better] = length
-                costs = np.fmin(costs, trial_costs)
-                if lengths.all() and not is_better.any():
-                    break
-            points = points - lengths * steps
-            point_scores = point_scores - lengths * score_steps
-            if (last_costs - costs).max() < _COST_TOLERANCE:
-                break
-        log_evidence = -costs - np.log1p(curvatures / precisions).sum(axis=(1, 2)) / 2
-        level_variances = variances[1] * (row_axes[-1] ** 2 @ (1 / (precisions + curvatures))).mean(axis=1)
-        return _Modes(points * scales, log_evidence, level_variances)
-
-    def _decompose_hessian(self, scales: Mat, scores: Mat) -> tuple[Mat, Mat, Mat]:
-        """Return the eigenvectors of the Hessian's row factor and class factor, and its eigenvalues (r + 1, c).
-
-        The coordinates are in units of their prior standard deviations, the ``scales`` (r + 1, 1).
-        """
-        probabilities = np.fmin(self._predict_probabilities(scores), 1)  # A decomposition must not get NaN.
-        weighted_probabilities = self._weights[:, None] * probabilities
-        row_curvatures = (weighted_probabilities * (1 - probabilities)).sum(axis=1)
-        class_factor = (np.diag(weighted_probabilities.sum(axis=0)) - weighted_probabilities.T @ probabilities) / (
-            row_curvatures.sum() + _TINY
-        )
-        design = self._design
-        if design.shape[1] > _MAX_ROTATED_AXES:
-            row_values = np.einsum("m,mr,mr->r", row_curvatures.astype(design.dtype), design, design) * scales.T[0] ** 2
-            row_axes = np.eye(design.shape[1])
-        else:
-            design = design * np.sqrt(row_curvatures)[:, None]
-            row_values, row_axes = np.linalg.eigh(scales * (design.T @ design) * scales.T)
-        class_values, class_axes = np.linalg.eigh(class_factor)
-        return row_axes, class_axes, np.outer(np.maximum(row_values, 0), class_values.clip(0, 1))
-
-    def _predict_probabilities(self, scores: Block) -> Block:
-        """Return the class probabilities (..., m, c). With two classes, only the second one's is returned."""
-        probabilities: Block = np.exp(scores - _compute_log_normalisers(scores)[..., None])
-        return probabilities
-
-    def _compute_costs(self, points: Block, scores: Block, precisions: Block | float) -> Vec:
-        """Return the negative log posteriors (...,) of ``points`` (..., r + 1, c) with these ``scores`` (..., m, c)."""
-        misfits = (_compute_log_normalisers(scores) - np.einsum("...mc,mc->...m", scores, self._labels)) @ self._weights
-        costs: Vec = misfits + (precisions * points**2).sum(axis=(-2, -1)) / 2
-        return costs
-
-
-def _multiply(design: Mat, blocks: Block) -> Block:
-    """Return ``design @ blocks`` in double precision. Many rows become columns, which speeds up sums over classes."""
-    if design.dtype == np.float64:
-        return design @ blocks
-    return multiply_stack(blocks.mT, design.T).astype(np.float64).mT
-
-
-def _compute_log_normalisers(scores: Block) -> Mat:
-    """Return log sum exp of the ``scores`` (..., m, c) of each row. Of two classes, the first has the score zero."""
-    if scores.shape[-1] == 1:
-        # This is several times as fast as np.logaddexp.
-        return cast(Mat, np.maximum(scores, 0) + np.log1p(np.exp(-np.abs(scores))))[..., 0]
-    max_scores = scores.max(axis=-1)
-    log_normalisers: Mat = max_scores + np.log(np.exp(scores - max_scores[..., None]).sum(axis=-1))
-    return log_normalisers
 
 
 def count_features(task: Likelihood) -> int:

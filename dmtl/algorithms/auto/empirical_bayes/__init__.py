@@ -21,7 +21,8 @@ The projection is the defence: whatever it sends, one of n neighbours has at mos
 **The result.** The common part has F copies, the *folds*, and rank k adds its rows to all but copy k mod F. So it can
 judge that copy on its rows as if they were held out. Every five rounds it averages the posterior means of 45 priors
 around the agreed one, by their evidence, and renews its vote. Its model starts as the one that it learns alone, and
-moves towards this average as far as both the evidence and the loss of its rows allow.
+moves towards this average as far as both the evidence and the loss of its rows allow. At the end a classifier also
+tries the prior by cross-validation.
 
 **The files.** ``method`` has the round. ``common_part`` has the trust, the duals and the proximal step, ``votes`` the
 gossip, ``posterior`` the average of the priors, and ``hedging`` the move away from the local model. ``spectrum``,

@@ -30,6 +30,7 @@ from dmtl.algorithms.auto.empirical_bayes.encoding import FoldEncoding
 from dmtl.algorithms.auto.empirical_bayes.hedging import (
     choose_posterior_share,
     count_dof,
+    cross_validate_prior,
     fit_baseline,
     limit_quiet_share,
 )
@@ -137,7 +138,8 @@ class EmpiricalBayes(Algorithm[State]):
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
     the local model keeps at least a fifth of the weight. With three or more classes a rank finally refits around the
     mean with 4 to 256 times the variances, and cross-validation can give these fits all the weight. A longer run renews
-    that model in rounds 85, 120, 170, 240 and so on. sealed=true omits this step.
+    that model in rounds 85, 120, 170, 240 and so on. With two classes, a rank whose local model was cross-validated
+    tries the prior in the same folds, and returns to that model as far as it predicts better. sealed=true omits both.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,200 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -337,8 +339,10 @@ class EmpiricalBayes(Algorithm[State]):
         state = _update_posterior(state, task, fold, self._is_hedged)
         # A rank whose first messages came late does not reach the end of its last stage.
         is_last = state.round >= ROUNDS or ROUNDS - STAGE_ROUNDS <= view.round < ROUNDS
-        if not (is_last and self._is_hedged and task.intercepts > 2):
+        if not (is_last and self._is_hedged and task.intercepts and not task.has_noise):
             return state
+        if task.intercepts <= 2:
+            return state._replace(x=each(_check_against_baseline, state, task, fold))
         if state.round > ROUNDS and not _is_renewal_due(state.round):
             return state._replace(x=previous_model)
         return state._replace(x=each(_mix_in_wider_priors, state, task, fold))
@@ -462,7 +466,9 @@ def _update_common_part(
         extended_part[:, -1] *= compute_ridge_factors(extended_part[:, -1], state.feature_scales, hyper)
     extended_part = state.spectrum.to_eigenbasis(extended_part) * frame.stretch
     common_in_frame = extended_part[:, :-1]
-    differences, squared_distances = compute_differences(state.ahead, inbox.messages, state.spectrum, frame)
+    # Both ends of an edge compare the same rounded numbers, so their duals average the rounding out over the rounds.
+    sent_part = inbox.flat[0][: state.ahead.size].reshape(state.ahead.shape)
+    differences, squared_distances = compute_differences(sent_part, inbox.messages, state.spectrum, frame)
     is_usable = is_valid & (squared_distances < np.inf)
     differences[~is_usable] = 0
     squared_distances = np.where(is_usable, squared_distances, 0.0)
@@ -567,6 +573,17 @@ def _is_renewal_due(round: int) -> bool:
     third of a run, always sees a renewal.
     """
     return (round**2 // ROUNDS**2).bit_length() > ((round - STAGE_ROUNDS) ** 2 // ROUNDS**2).bit_length()
+
+
+def _check_against_baseline(state: State, task: Likelihood, fold: int) -> Vec:
+    """Return the model of two classes, moved back to the local one as far as that predicts held-out rows better."""
+    hyper = Hyperparameters(*state.vote)
+    mean = state.common[fold, 0].copy()
+    mean[: -task.intercepts] *= hyper.mean_scale
+    log_variances = np.append(np.full(count_features(task), hyper.log_weight_var), hyper.log_intercept_var)
+    directions = exp(hyper.log_direction_var / 2) * state.common[fold, 1:]
+    share = cross_validate_prior(task, mean, state.feature_scales * np.exp(log_variances / 2), directions)
+    return state.x if share == 1 else (state.alone + share * (state.x - state.alone)).astype(state.x.dtype)
 
 
 def _mix_in_wider_priors(state: State, task: Likelihood, fold: int) -> Vec:

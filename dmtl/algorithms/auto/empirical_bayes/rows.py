@@ -17,6 +17,7 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse, to_csr
+from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 
 RELATIVE_RIDGE = 0.15
@@ -26,10 +27,6 @@ _MIN_NOISE_VARS = {"bernoulli": 0.2, "categorical": 0.2, "poisson": 1.0}
 _MIN_DENSE_ROWS = 4
 _CHUNK_COLUMNS = 512
 """The number of columns that are made dense at a time."""
-_MANY_ENTRIES = 2**19
-"""A classifier on a tall, dense table with more entries is fitted by preconditioned steps in single precision."""
-_FITTED_CURVATURE = 0.05
-"""The typical curvature of a fitted classifier's loss, as a share of that at the frequencies of the classes."""
 
 
 class Rows(NamedTuple):
@@ -323,44 +320,16 @@ def fit_classifier(observations: Observations, rows: Rows, mean: Mat, variances:
     """
     to_classes = np.array([[0.0, 1.0]]) if observations.family == "bernoulli" else rows.to_scores
     indicators = np.eye(to_classes.shape[1])[observations.y.astype(np.intp)]
-    weights = observations.weights[:, None]
-    centres = np.append(rows.mean_x, np.zeros(int(rows.has_intercept)))
-    deviations = sharpening * np.sqrt(np.append(variances, np.full(int(rows.has_intercept), LEVEL_VAR)))[:, None]
-    start = np.vstack((sharpening * mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
+    labels = observations.weights[:, None] * indicators
+    x = observations.x[:, :-1] if rows.has_intercept else observations.x
+    slopes = sharpening * mean
+    scores = x @ slopes - rows.mean_x @ slopes
+    level = np.zeros(slopes.shape[1])
     if rows.has_intercept:
-        intercepts = _estimate_intercepts((observations.x @ start - centres @ start) @ to_classes, weights * indicators)
-        start[-1] = np.diff(intercepts) if observations.family == "bernoulli" else to_classes @ intercepts
-    x, shifts, root, tolerance = observations.x, centres, None, 1e-7
-    if not is_sparse(x) and x.size > _MANY_ENTRIES and len(x) > x.shape[1]:
-        x, shifts, tolerance = (x - centres).astype(np.float32), 0 * centres, 1e-5
-        products = np.diag(np.full(len(start), rows.total_weight))
-        products[: len(mean), : len(mean)] = rows.x.T @ rows.x
-        hessian = np.eye(len(start)) + _FITTED_CURVATURE * deviations * products * deviations.T
-        root = np.linalg.inv(np.linalg.cholesky(hessian)).T
-
-    def precondition(vector: Vec, transposed: bool = False) -> Vec:
-        """Multiply by a square root of the inverse Hessian, if there is one."""
-        return vector if root is None else ((root.T if transposed else root) @ vector.reshape(start.shape)).ravel()
-
-    def to_parameters(standard_coordinates: Vec, shifts: Vec) -> Mat:
-        """Return the parameters so many prior deviations from the start, for columns with the means ``shifts``."""
-        parameters: Mat = start + deviations * standard_coordinates.reshape(start.shape)
-        parameters[-1] -= shifts @ parameters
-        return parameters
-
-    def compute_loss_and_gradient(point: Vec) -> tuple[float, Vec]:
-        standard_coordinates = precondition(point)
-        scores = x @ to_parameters(standard_coordinates, shifts).astype(x.dtype) @ to_classes
-        scores -= scores.max(axis=1, keepdims=True)
-        log_probabilities = scores - np.log(np.exp(scores).sum(axis=1, keepdims=True))
-        residuals = weights * (np.exp(log_probabilities) - indicators) @ to_classes.T
-        gradient = deviations * (x.T @ residuals.astype(x.dtype) - np.outer(shifts, residuals.sum(axis=0)))
-        return standard_coordinates @ standard_coordinates / 2 - np.vdot(
-            weights * indicators, log_probabilities
-        ), precondition(standard_coordinates + gradient.ravel(), transposed=True)
-
-    from scipy.optimize import minimize
-
-    options = {"ftol": tolerance, "maxiter": 500}
-    optimum = minimize(compute_loss_and_gradient, np.zeros(start.size), jac=True, method="L-BFGS-B", options=options).x
-    return (to_parameters(precondition(optimum), centres) @ rows.to_scores).ravel()
+        intercepts = _estimate_intercepts(scores @ to_classes, labels)
+        level = np.diff(intercepts) if observations.family == "bernoulli" else to_classes @ intercepts
+    level_variance = rows.has_intercept * sharpening**2 * LEVEL_VAR
+    scales = sharpening * np.sqrt(variances)
+    (move,) = fit_classifiers(x, labels, scales, np.ones(1), level_variance, (scores + level) @ rows.to_scores)
+    model: Mat = np.vstack((slopes, level - rows.mean_x @ slopes)) @ rows.to_scores + move
+    return model[: len(slopes) + rows.has_intercept].ravel()

@@ -95,7 +95,7 @@ def test_the_posterior_of_numbers_is_that_of_the_dense_formulas(rows, features, 
 @pytest.mark.parametrize("classes", [2, 4])
 @pytest.mark.parametrize("most_rotated", [0, 200])
 def test_the_searches_of_classes_reach_the_posterior_mode(classes, most_rotated, monkeypatch):
-    monkeypatch.setattr(posteriors, "_MAX_ROTATED_AXES", most_rotated)
+    monkeypatch.setattr("dmtl.stats.linear.classifier._MAX_ROTATED_AXES", most_rotated)
     monkeypatch.setattr(posteriors, "_FACTORS", np.ones(3))
     rng = np.random.default_rng(2)
     table = rng.normal(size=(20, 5))

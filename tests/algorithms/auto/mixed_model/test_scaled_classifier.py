@@ -13,7 +13,7 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR
 from dmtl.data import Dataset
 from dmtl.stats.mixed import scaled_classifier
-from dmtl.stats.mixed.scaled_classifier import mix_in_scaled_classifier
+from dmtl.stats.mixed.scaled_classifier import fit_candidates
 from dmtl.stats.mixed.summary import Design
 from dmtl.tasks import Logistic, Softmax
 
@@ -31,7 +31,7 @@ def mix_with_zero(x, y, layout=np.asarray, **fields):
     table = layout(np.column_stack((x, np.ones(len(y)))))
     rows = Observations("categorical", table, y, np.ones(len(y)), np.zeros(len(y)), **fields)
     design = Design("categorical", table.shape[1], int(y.max()), True)
-    return mix_in_scaled_classifier(np.zeros(design.parameters), rows, design)[0].reshape(table.shape[1], -1)
+    return fit_candidates(rows, design, design.parameters).mix(np.zeros(design.parameters)).reshape(table.shape[1], -1)
 
 
 def test_cross_validation_finds_no_signal_in_noise():
@@ -60,7 +60,7 @@ def test_the_baseline_gains_where_some_features_separate_the_classes(features, c
 
 @pytest.mark.parametrize("features", [4, 30])
 def test_the_steps_approach_the_posterior_mode_of_weighted_rows(features, monkeypatch):
-    monkeypatch.setattr(scaled_classifier, "_STEPS", 1000)
+    monkeypatch.setattr("dmtl.stats.linear.classifier._TOLERANCE", 1e-12)
     x, y = draw_sensors(0, 15, features, 3, noise=2.0)
     weights = np.linspace(0.5, 3, 15)
     scales = np.linspace(0.2, 2, features)
@@ -120,7 +120,7 @@ def test_the_mixed_model_keeps_a_part_of_the_candidate_where_tasks_differ(monkey
     monkeypatch.setattr("dmtl.stats.mixed.wider_priors._MAX_WORK", 0)  # Wider priors recover a part of the same gain.
     loss = measure_loss()
     monkeypatch.setattr(
-        "dmtl.stats.mixed.alone_by_laplace.mix_in_scaled_classifier",
-        lambda *arguments: (mix_in_scaled_classifier(*arguments)[0], 0.0),
+        "dmtl.stats.mixed.alone_by_laplace.fit_candidates",
+        lambda *arguments: fit_candidates(*arguments)._replace(scaled_share=0.0),
     )
     assert loss < 0.98 * measure_loss()

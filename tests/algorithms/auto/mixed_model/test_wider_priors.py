@@ -89,7 +89,7 @@ def test_a_wider_prior_must_also_beat_learning_alone():
 
 
 def test_the_fits_are_posterior_modes(monkeypatch):
-    monkeypatch.setattr(_wider_priors, "_STEPS", 2000)
+    monkeypatch.setattr("dmtl.stats.linear.classifier._TOLERANCE", 1e-12)
     rows = draw_task(30)
     labels = np.eye(3)[rows.y]
     modes = _wider_priors._fit_widths(MEAN, np.sqrt(VARIANCES) / 10, rows.x[:, :-1], labels)
@@ -102,12 +102,12 @@ def test_the_default_steps_come_close_to_the_modes(monkeypatch):
     rows = draw_task(60)
     arguments = MEAN, np.sqrt(VARIANCES), rows.x[:, :-1], np.eye(3)[rows.y]
     modes = _wider_priors._fit_widths(*arguments)
-    monkeypatch.setattr(_wider_priors, "_STEPS", 2000)
+    monkeypatch.setattr("dmtl.stats.linear.classifier._TOLERANCE", 1e-12)
     assert np.linalg.norm(modes - (exact := _wider_priors._fit_widths(*arguments))) < np.linalg.norm(exact - MEAN) / 200
 
 
 def test_a_failed_decomposition_leaves_the_step_out(monkeypatch):
-    monkeypatch.setattr(scaled_classifier, "find_axes", lambda *arguments: np.linalg.inv(np.zeros((2, 2))))
+    monkeypatch.setattr(np.linalg, "eigh", lambda *arguments: np.linalg.inv(np.zeros((2, 2))))
     assert fit_wider_priors(draw_task(40), MEAN, VARIANCES)[0] == 0
 
 
