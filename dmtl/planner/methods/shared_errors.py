@@ -16,6 +16,8 @@ from dmtl.stats.mixed.summary import Design
 
 _MIN_RESIDUAL_DOF = 3
 """With fewer degrees of freedom in a task's residuals, its centred targets stand in for them."""
+_ROUNDING = 1e-6
+"""Residuals below this share of the targets are rounding, as where the features tell all groups apart."""
 _DECIMALS = 4
 """The estimate is rounded, so that processors which round differently still fit the same model."""
 
@@ -35,7 +37,7 @@ def estimate_error_correlation(plan: Plan, design: Design) -> float:
         groups, group_of_row = np.unique(align_to_rows(plan, rank, data.split_groups, len(data.y)), return_inverse=True)
         sums = np.zeros((len(groups), total.shape[1]))
         np.add.at(sums, group_of_row, _compute_residuals(data, design))
-        if length := np.linalg.norm(sums):
+        if (length := np.linalg.norm(sums)) > _ROUNDING * np.linalg.norm(data.y):
             total[np.searchsorted(labels, groups)] += sums / length
             task_count += 1
     correlation = (np.square(total).sum() - task_count) / max(task_count * (task_count - 1), 1)

@@ -18,7 +18,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
-from dmtl.data._shared_rows import have_common_hash, sketch_rows
+from dmtl.data._shared_rows import can_share_groups, have_common_hash, sketch_rows
 from dmtl.data.collective import ROWS, Collective, OwnRanks
 from dmtl.data.partition import check_task_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
@@ -371,7 +371,7 @@ def _can_read_separately(config: Config) -> bool:
 
 def _may_share_groups(pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks) -> bool:
     """Return whether tasks of a table that every process can read may measure the same groups. It is collective."""
-    if not (pool.has_groups and own_ranks.has_whole_table):
+    if not (can_share_groups(pool) and own_ranks.has_whole_table):
         return False
     return have_common_hash(own_ranks.ask("sketch of the rows", lambda rank: sketch_rows(pool, rows[rank]), list[int]))
 

@@ -223,9 +223,9 @@ class _Search:
         shared_variances = np.square(directions @ self._shared_root).sum(axis=2)  # No choice of tasks lowers them.
         observed_variances = np.vecdot(shares[:, None, :], influence**2)
         errors = np.sqrt(observed_variances + hidden_variances + shared_variances + screen.TINY)
-        concentrations = np.square(parts / model_variances[:, :, None]).sum(axis=2)
+        task_shares = parts / model_variances[:, :, None]
         remaining_dof = np.maximum(model_dof * shares.mean(axis=1, keepdims=True), 1.0)
-        quantiles = _find_quantiles(combine_dof(concentrations, hidden_variances / model_variances, remaining_dof))
+        quantiles = _find_quantiles(combine_dof(task_shares, hidden_variances / model_variances, remaining_dof))
         quantiles[np.vecdot(solved_directions, directions) > MAX_VARIANCE_RATIO * np.vecdot(directions, directions)] = (
             np.inf
         )

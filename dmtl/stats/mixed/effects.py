@@ -181,8 +181,7 @@ class Regression:
             errors = Errors(model_variances, dof, dof, scatter, model_variances, hidden_shares)
         else:
             model_dof = self._count_dof(between_shares)
-            concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
-            dof = combine_dof(concentrations, hidden_shares, model_dof)
+            dof = combine_dof((parts / model_variances).T, hidden_shares, model_dof)
             variances = observed_variances + hidden_variances
             errors = Errors(variances, dof, model_dof, scatter, model_variances, hidden_shares)
         return self._add_shared_errors(errors, directions) if self.design.error_correlation else errors
@@ -230,16 +229,19 @@ class Regression:
         return extended_regression
 
 
-def combine_dof(concentrations: Vec, hidden_shares: Vec, model_dof: Vec) -> Vec:
-    """Return the degrees of freedom of a variance of which the ``hidden_shares`` are taken from the model.
+def combine_dof(task_shares: Mat, hidden_shares: Vec, model_dof: Vec) -> Vec:
+    """Return the degrees of freedom of variances of which the ``hidden_shares`` are taken from the model.
 
-    ``concentrations`` are the sums of the squared shares of the tasks in that variance: 1 / n for n equal tasks.
-    Their scatter then has n - 1 degrees of freedom, which are a limit. That limit rises again as a single task comes
-    to decide an effect, because its variance is then that of the model.
+    ``task_shares`` (..., n) are the shares of the tasks in each variance. The scatter of n equal tasks has n - 1
+    degrees of freedom, which are a limit. A small task shows nearly as much of the differences between tasks as a large
+    one, so tasks count by the roots of their shares. The limit rises again as a single task comes to decide an effect,
+    whose variance is then that of the model.
     """
     observed_shares = 1 - np.clip(hidden_shares, 0.0, 1.0)
     observed_weights = np.square(observed_shares)
+    concentrations = np.square(task_shares).sum(axis=-1) + screen.TINY
     dof = np.minimum(1 / (observed_weights * concentrations + (1 - observed_weights) / model_dof), model_dof)
-    scatter_dof = np.maximum(observed_shares / np.maximum(concentrations, 1 / UNLIMITED_DOF), 1 / UNLIMITED_DOF)
-    limited_dof: Vec = np.minimum(dof, np.maximum(np.maximum(scatter_dof, 1 / scatter_dof), MIN_SCATTER_DOF))
+    scatter_dof = np.square(np.sqrt(task_shares).sum(axis=-1)) * observed_shares
+    single_task_dof = hidden_shares / np.maximum(observed_shares, 1 / UNLIMITED_DOF**2)
+    limited_dof: Vec = np.minimum(dof, np.maximum(np.maximum(scatter_dof, single_task_dof), MIN_SCATTER_DOF))
     return limited_dof
