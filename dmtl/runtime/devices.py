@@ -31,6 +31,8 @@ def _find_obstacle(plan: Plan, nodes: Sequence[Node]) -> str:
         return "asynchronous ranks need numpy"
     if plan.compressor:
         return "the compressor needs numpy"
+    if plan.config.tune or plan.config.stream:  # The user knows these options, and not the classes behind them.
+        return f"{'tuning' if plan.config.tune else 'a stream'} needs numpy"
     # The attacks of other processes count too, so that all processes of a run say the same.
     components: list[object] = [faults.attack for faults in plan.byzantine.values()]
     components += [part for node in nodes for part in (node.algorithm, node.screen, node.attack, node.task)]

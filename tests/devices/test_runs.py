@@ -109,6 +109,7 @@ def test_a_resumed_run_has_equal_bits(tmp_path, monkeypatch, module, options, de
         (f"{DIFFUSION} --screen ubar --held-out 0.2", "the screen UBAR"),
         (f"{DIFFUSION} --screen median --byzantine 1 --attack sleeper:inner=hug --no-twin", "the attack Hug"),
         (f"{DIFFUSION} --compressor top-k:share=0.5", "the compressor"),
+        (f"{DIFFUSION} --stream 4", "a stream"),
     ],
 )
 def test_a_run_on_the_host_names_the_cause(tmp_path, options, cause):
