@@ -28,7 +28,10 @@ PLANNER_PARTS = (
 APART = {"screens", "attacks", "algorithms", "tasks"}
 """kinds of components that know nothing of each other"""
 IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "torch"}
-NOT_OURS = ("reader._dtype", "os._exit", "._make", "layer._buffers", "layer._parameters", "logger._version")
+NOT_OURS = (
+    *("reader._dtype", "os._exit", "._make", "logger._version"),
+    *("layer._buffers", "layer._parameters", "tensor._version"),
+)
 """attributes of libraries that have the name of a private one of dmtl"""
 PLAIN_RUN = (
     *(

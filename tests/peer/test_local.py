@@ -30,6 +30,10 @@ def test_local_ranks_keep_their_place_and_their_models_whatever_the_network():
     assert [result[:3] for result in results] == [(rank, 4, rank * (1 - 0.5**5)) for rank in range(4)]
 
 
+def test_local_ranks_keep_their_number_on_the_machine():
+    assert dmtl.spawn(lambda: dmtl.join(method="local").local_rank, ranks=3) == [0, 1, 2]
+
+
 def test_a_report_advises_the_local_method_and_gives_each_score_its_ranks_and_the_gain():
     together = np.array(dmtl.spawn(partial(train, out="together"), ranks=4))[:, 3]
     advice = " ".join(commands.dmtl("report", "together").stdout.split())

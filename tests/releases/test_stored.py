@@ -341,7 +341,8 @@ def test_stored_runs_resume_when_a_component_gains_settings(enter, monkeypatch, 
             ran("run", "-q", "--resume", folder, "--rounds", rounds)
     assert models(Path("own-file")) == at_once
     assert models(Path("today")) == models(Path("whole"))
-    assert "that run has algorithm" in dmtl("run", "--resume", "today", "--set", "algorithm.one=2").stderr
+    changed = dmtl("run", "--resume", "today", "--algorithm", "laplacian:strength=1,one=2")
+    assert "that run has algorithm" in changed.stderr
 
 
 @pytest.mark.parametrize("release", [FIRST, "71b63e5"])

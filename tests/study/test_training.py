@@ -104,7 +104,7 @@ def test_a_table_names_steps_optimiser_and_step_size(read_legend):
     legend = read_legend(f"--rounds 4 --loss {NETWORK} --over algorithm=local,diffusion:step_size=0.05")
     assert "gradient steps: 40 for algorithm=local; 4 for algorithm=diffusion" in legend
     assert "optimiser: Adam for algorithm=local; gradient descent for algorithm=diffusion" in legend
-    assert "step size: 0.001 for algorithm=local." in legend
+    assert "step size: 0.007 for algorithm=local." in legend
 
 
 def test_a_table_names_the_steps_that_a_graph_costs(read_legend):

@@ -140,4 +140,4 @@ def summary_of(errors: list[float | None], name: str = "run", baseline: str | No
     series = Series((0, 1), (1e300, 1.0), (1e300, 1.0), (float("nan"), 1e300))
     fields = dict.fromkeys(RunReport.__dataclass_fields__)
     fields |= {"name": name, "baseline": baseline, "metric": "test_rmse", "ranks": len(errors), "outcomes": outcomes}
-    return RunReport(**{**fields, "series": series})  # type: ignore[arg-type]
+    return RunReport(**{**fields, "series": series, "logged_scores": ()})  # type: ignore[arg-type]

@@ -29,6 +29,7 @@ class LoneBackend:
     def __init__(self, backend: PeerBackend, loop: Loop) -> None:
         self.rank = backend.rank
         self.size = backend.size
+        self.local_rank = backend.local_rank
         self.folder = backend.folder
         self.settings = backend.settings
         self._backend = backend
