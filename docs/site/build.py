@@ -154,11 +154,11 @@ def gather(folder: Path) -> None:
         sources.write(name, text)
     contents = parts(known)
     listed = {page for entries in contents.values() for _, page, _ in entries}
-    top = [page for _, page, _ in contents.pop("Start")]
+    top = []
     for title, entries in contents.items():
         top.append("zh/index.md" if title == "中文" else f"parts/{title.lower().replace(' ', '-')}.md")
         sources.write(top[-1], listing(title, entries))
-        if title == "Guides":
+        if title == "Reference":
             top.append("reference/index")
     tables = [page for page in texts if page.startswith("tables/")]
     rest = [page for page in texts if page not in {*listed, *tables, "index.md", "contents.md"}]

@@ -1,11 +1,11 @@
-"""Write the table of default methods into docs/experiments.md, from the rows by which the planner chooses."""
+"""Write the table of default methods into docs/choices.md, from the rows by which the planner chooses."""
 
 import re
 from pathlib import Path
 
 from dmtl.planner.methods.method_table import ROWS
 
-PAGE = Path(__file__).parents[1] / "experiments.md"
+PAGE = Path(__file__).parents[1] / "choices.md"
 HEAD = "| the first condition that holds | method | because |\n|---|---|---|\n"
 
 

@@ -124,7 +124,7 @@ def _index(listed_kinds: Sequence[str]) -> str:
     rows = [_entry(f":doc:`{places[kind]}`", _about(kind)[1]) for kind in listed_kinds]
     return "\n".join(
         [
-            _heading("Reference", "="),
+            _heading("Components and functions", "="),
             "These pages are made from the package. ``dmtl list`` and ``dmtl show NAME`` print the same in a terminal.",
             "",
             _entry(":doc:`python`", "Functions and classes of the package ``dmtl``."),

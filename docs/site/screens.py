@@ -56,7 +56,7 @@ screen then gets a row for every link, which slows medians. All screens also get
 
 ## What to try first
 
-The screen `auto` is [dmtl's own choice](experiments.md#byzantine-ranks). No screen wins everywhere in [the
+The screen `auto` is [dmtl's own choice](choices.md#the-screen). No screen wins everywhere in [the
 ranking](../benchmarks/screens.md), so compare a new rule with those that suit your setting:
 
 |setting|compare with|weak baselines|

@@ -128,7 +128,7 @@ def test_the_commands_of_a_page_run(page, folder):
 
 @pytest.mark.study_figure
 def test_files_of_settings_are_read(folder):
-    (folder / "settings.toml").write_text(block("docs/experiments.md", "[[byzantine]]"))
+    (folder / "settings.toml").write_text(block("docs/details.md", "[[byzantine]]"))
     assert dmtl("run", "--config", "settings.toml", *SHORT["run"], *FEW_ROUNDS).code == 0
     assert dmtl("study", "compare.toml", *SHORT["study"], *FEW_ROUNDS).code == 0
 

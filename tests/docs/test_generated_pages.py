@@ -30,7 +30,7 @@ def test_the_page_of_screens_and_attacks_is_current(monkeypatch):
 
 
 def test_the_table_of_default_methods_is_current():
-    page = (ROOT / "docs/experiments.md").read_text("utf-8")
+    page = (ROOT / "docs/choices.md").read_text("utf-8")
     assert page == runpy.run_path(str(ROOT / "docs/site/defaults.py"))["write_page"](), "run docs/site/defaults.py"
 
 

@@ -28,7 +28,7 @@ METHODS = {
     "laplacian:strength=auto": "",
     "mocha": "",
 }
-"""The methods, each with the settings that remove its exceptions without a screen. docs/experiments.md lists these."""
+"""The methods, each with the settings that remove its exceptions without a screen. docs/details.md lists these."""
 
 
 def write_table(path, kind, seed):
