@@ -28,6 +28,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying, Vec
+from dmtl.inputs.declarations import EntryPoint, list_taken_settings
 from dmtl.inputs.text import add_nodes, join_first_items
 from dmtl.mpi.threads import limit_threads_of_rank
 from dmtl.network.generators.common import GraphGenerator, name_nodes
@@ -58,8 +59,6 @@ if TYPE_CHECKING:
 _DEFAULTS = {"weights": "auto", "dtype": "auto", "stop": "", "rounds": 0, "eval_every": 0}
 """The default arguments of ``simulate``. A setting with such a value counts as unstated, so the planner may choose it.
 """
-_TASK_OPTIONS = ("twin", "truthful_scales", "equal_screens")
-"""The options of ``dmtl run`` that ``simulate`` also takes with arrays and task objects."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -402,7 +401,8 @@ def simulate(
         return _simulate_data(build_experiment_settings(data, tasks, arguments, options), curves)
     if tasks is None:
         raise ConfigError("simulate has no rows. Give data='produc', a data frame, or tasks=[(X0, y0), (X1, y1), ...].")
-    settings |= {key: value for key in _TASK_OPTIONS if (value := options.pop(key, None)) is not None}
+    option_keys = [key for key in list_taken_settings(EntryPoint.ARRAYS) if key not in (*settings, *components)]
+    settings |= {key: value for key in option_keys if (value := options.pop(key, None)) is not None}
     if extra := [*options, *(name for name, column in (("target", target), ("task", task)) if column is not None)]:
         raise ConfigError(
             f"simulate has no argument {extra[0]!r} for arrays or task objects. Leave it out, or give a data set or a "

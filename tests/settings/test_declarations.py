@@ -1,5 +1,8 @@
 """Each setting is declared once, and entry points and digests follow that declaration."""
 
+import inspect
+from functools import partial
+
 import msgspec
 import pytest
 
@@ -34,3 +37,21 @@ def test_a_loop_refuses_what_it_would_ignore(setting, value):
 
 def test_a_loop_may_be_told_to_leave_out_what_it_never_does():
     assert build_settings({"twin": False, "baseline": False}) == build_settings({})
+
+
+def test_a_simulation_on_arrays_refuses_every_setting_that_is_not_declared_for_it():
+    settings = {*list_refused_settings(EntryPoint.ARRAYS)} - inspect.signature(dmtl.simulate).parameters.keys()
+    assert {"out", "tune", "checkpoint_every"} <= settings
+    for setting in settings:
+        with pytest.raises(dmtl.ConfigError, match=f"no argument '{setting}' for arrays"):
+            dmtl.simulate(tasks=[([[1.0]], [1.0])] * 2, **{setting: getattr(Config(), setting)})
+
+
+def test_a_loop_that_learns_alone_drops_only_the_settings_of_the_network():
+    def train(**settings):
+        with dmtl.join(method="local", **settings) as peer:
+            return peer.rank
+
+    assert dmtl.spawn(partial(train, topology="ring", link="drop=0.5", transport="async"), ranks=2) == [0, 1]
+    with pytest.raises(dmtl.CompatibilityError, match=r"Use peer\.save"):
+        dmtl.spawn(partial(train, checkpoint_every=5), ranks=2)

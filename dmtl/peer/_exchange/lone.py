@@ -8,16 +8,14 @@ import numpy as np
 
 from dmtl.core.node import NodeState
 from dmtl.core.types import View
+from dmtl.inputs.declarations import Changes, list_settings
 from dmtl.peer._exchange.backend import Connection, PeerBackend
 from dmtl.peer._exchange.records import MessageStatistics
 from dmtl.peer.pieces import Loop, TensorView
 from dmtl.settings.loops import LONE_LOOP
 
-_KEPT_SETTINGS = (
-    *("data", "task", "partition", "rounds", "test", "standardise", "ranks", "seed"),
-    *("name", "out", "overwrite", "eval_every", "patience", "stall_warn"),
-)
-"""The settings that do not concern messages. Without messages, no rank attacks or screens."""
+_NETWORK_SETTINGS = list_settings(Changes.MESSAGES | Changes.COOPERATION | Changes.TIMING)
+"""The settings that concern messages. Without messages, no rank attacks, screens or waits for a neighbour."""
 
 
 class LoneBackend:
@@ -96,6 +94,6 @@ class LoneBackend:
         self._backend.leave(error)
 
     def _drop_network_settings(self) -> None:
-        for key in self.settings.keys() - _KEPT_SETTINGS:
+        for key in self.settings.keys() & _NETWORK_SETTINGS:
             del self.settings[key]
         self.settings["algorithm"] = {"name": LONE_LOOP}

@@ -69,7 +69,7 @@ _MAX_FITTED_LOSS_RATIO = 100.0
 """The same factor for an attacked run that starts at local fits, whose losses rise anyway when the ranks agree."""
 TEST_SETTINGS = list_settings(Changes.TEST_ROWS)
 """The settings that two runs must share for their errors to be on the same tasks and test rows."""
-TRAINING_SETTINGS = ("held_out", "standardise")
+TRAINING_SETTINGS = list_settings(Changes.TRAINING_ROWS)
 """The settings that change a rank's training data, but not its test rows."""
 _ORDER_DIFFERENCE = "the order of their tasks"
 _READING_RULES = ("guessed", "labelled", "min_count", "min_groups", "named_task")

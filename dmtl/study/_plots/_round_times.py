@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dmtl.core.errors import ConfigError
+from dmtl.inputs.declarations import Changes, list_settings_without
 from dmtl.inputs.text import escape_controls, join_first_items
 from dmtl.results.scores.reader import RankRun, Run
 from dmtl.results.storage.timeline import read_timings
@@ -27,9 +28,10 @@ _MAX_WARM_UP_SHARE = 0.25
 _MIN_RANKS_WITH_UNTIMED_SCREEN = 64
 """Releases that recorded no cores did not time the screen of a process with this many ranks."""
 _IRRELEVANT_SETTINGS = (
-    *("name", "out", "overwrite", "force", "format", "planning", "ranks", "seed", "timeline", "twin", "baseline"),
-    *("patience", "stall_warn", "returns", "truthful_scales"),
+    *list_settings_without(Changes.RESULTS | Changes.TIMING | Changes.SPEED),
+    *("format", "seed", "truthful_scales", "timeline", "twin", "baseline"),
 )
+"""The settings that do not change the time of a round, or whose time is not counted."""
 _SETTINGS_OF_LENGTH = ("rounds", "eval_every", "checkpoint_every")
 _SETTINGS_OF_SIZE = ("tasks", "data.tasks", "byzantine.count", "screen.b", "screen.f")
 
