@@ -1,8 +1,8 @@
 """Draw the README's figures by the commands above them, and repeat its first run on five seeds.
 
-python benchmarks/figures/readme.py [--parts breakdown spectral-gap scaling first-run] [--out docs/images]
+python benchmarks/figures/readme.py [--parts breakdown spectral-gap first-run] [--out docs/images]
 
-It writes breakdown.png, spectral-gap.png and scaling.png. The last one needs two idle cores.
+It writes breakdown.png and spectral-gap.png.
 """
 
 from __future__ import annotations

@@ -112,15 +112,15 @@ SITUATIONS: dict[str, tuple[str, Any, dict[str, Any]]] = {
     "no attack, 2 rounds": (SIX, None, {"rounds": 2}),
     "no attack, 10 rounds": (SIX, None, {"rounds": 10}),
     "`forge:aim=pull`": (SIX, "forge:aim=pull", {}),
-    "lead, loose votes": (SIX, Lead("loose"), {}),
-    "lead": (SIX, Lead(), {}),
-    "lead, 30 % of messages lost": (SIX, Lead(), {"link": "drop=0.3"}),
-    "lead, 600 rounds": (SIX, Lead(), {"rounds": 600}),
-    "decoy": (SIX, Decoy(), {}),
+    "false mean, wide prior": (SIX, Lead("loose"), {}),
+    "false mean": (SIX, Lead(), {}),
+    "false mean, 30 % of messages lost": (SIX, Lead(), {"link": "drop=0.3"}),
+    "false mean, 600 rounds": (SIX, Lead(), {"rounds": 600}),
+    "false feature": (SIX, Decoy(), {}),
     "ring, no attack": ("ring", None, {}),
     "ring, `drift`": ("ring", "drift", {}),
-    "ring, lead": ("ring", Lead(), {}),
-    "ring, decoy": ("ring", Decoy(), {}),
+    "ring, false mean": ("ring", Lead(), {}),
+    "ring, false feature": ("ring", Decoy(), {}),
 }
 
 

@@ -1,6 +1,6 @@
 """Measure --screen auto where ranks train one neural network with mini-batches on unevenly split images.
 
-    python benchmarks/robustness/mini_batches.py [FOLDER] [--cases mlp] [--columns auto auto/turn] [--factor 10]
+    python benchmarks/robustness/mini_batches.py [FOLDER] [--cases mlp] [--columns auto auto/rotation] [--factor 10]
 
 FOLDER holds mnist.npz and fashion_mnist.npz, at any depth, with the arrays X and y. Only the case 'digits' runs without
 it. A case takes up to half an hour, and goes on after an interruption. guarantees.md explains the table.
@@ -93,10 +93,10 @@ COLUMNS = {
     "no-tolerance": ("step-clipping", ["none"]),
     "auto": ("auto", ["none"]),
     "auto/suite": ("auto", SUITE),
-    "nnm/three": (NNM, ["rewind:reach=0.5", "label-flip", "min-max"]),
-    "auto/turn": ("auto", [*TURNS]),
-    "nnm/turn": (NNM, [*TURNS]),
-    "nnm+auto/turn": ("nnm:f=2+step-clipping:tolerance=1.4", [*TURNS]),
+    "nnm/simple": (NNM, ["rewind:reach=0.5", "label-flip", "min-max"]),
+    "auto/rotation": ("auto", [*TURNS]),
+    "nnm/rotation": (NNM, [*TURNS]),
+    "nnm+auto/rotation": ("nnm:f=2+step-clipping:tolerance=1.4", [*TURNS]),
     "auto/alternate": ("auto", ["alternate"]),
     "auto/late": ("auto", ["late"]),
 }

@@ -1,6 +1,6 @@
 """Measure users' loops behind screen="auto": averaged gradients beside averaged models, and sites of unequal size.
 
-    python benchmarks/robustness/own_loops.py gradients [--steps 600] [--columns six] [--seeds 21]
+    python benchmarks/robustness/own_loops.py gradients [--steps 600] [--columns honest] [--seeds 21]
     python benchmarks/robustness/own_loops.py sizes
 
 It needs PyTorch. guarantees.md explains the tables.
@@ -29,7 +29,7 @@ ATTACKERS = [2, 5]
 SIX = {"topology": "random-regular:d=6"}
 COLUMNS: dict[str, dict[str, Any]] = {
     "ring": {"topology": "ring"},
-    "six": SIX,
+    "honest": SIX,
     "complete": {"topology": "complete"},
     "attacked": SIX | {"byzantine": ATTACKERS, "attack": "sign-flip"},
 }

@@ -59,7 +59,7 @@ COLUMNS: dict[str, list[Any]] = {
     "silent": ["silent"],
     "`sign-flip`, `ipm`": ["sign-flip", "ipm"],
     "`rewind`": ["rewind:reach=0.5", "rewind:reach=2"],
-    "leaning": [Lean()],
+    "disguised `rewind`": [Lean()],
 }
 
 

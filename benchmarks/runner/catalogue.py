@@ -26,11 +26,12 @@ PAGES = {
         "long-tails": "robustness/long_tails.py",
         "outnumbered": "robustness/outnumbered.py --cases linear skewed --seeds 31 32",
         "mini-batches": (
-            "robustness/mini_batches.py --columns alone auto auto/suite nnm/three auto/turn nnm/turn --repeated 4"
+            "robustness/mini_batches.py --columns alone auto auto/suite nnm/simple auto/rotation nnm/rotation "
+            "--repeated 4"
         ),
         "short-models": 'robustness/short_models.py --defences auto "centred inputs"',
         "loop-gradients": (
-            "robustness/own_loops.py gradients --columns six attacked "
+            "robustness/own_loops.py gradients --columns honest attacked "
             '--rows SGD Adam "falling step size" "falling, as updates"'
         ),
         "missing-messages": "robustness/missing_messages.py",

@@ -25,7 +25,7 @@ ENGLISH = {
     OUTSIDE: "scikit-learn's best linear model, each task alone",
     "one model": "one model for all",
     "server": "a server with all rows",
-    "empirical-bayes": "the default, `empirical-bayes`",
+    "gossip": "`adaptive-gossip`",
     "attacked": "… with 20 % Byzantine",
 }
 CHINESE = {
@@ -34,7 +34,7 @@ CHINESE = {
     OUTSIDE: "各任务单独训练的 scikit-learn 最佳线性模型",
     "one model": "所有任务共用一个模型",
     "server": "拥有全部样本的服务器",
-    "empirical-bayes": "默认方法 `empirical-bayes`",
+    "gossip": "`adaptive-gossip`",
     "attacked": "… 有 20 % 拜占庭节点",
 }
 
