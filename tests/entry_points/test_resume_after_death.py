@@ -34,6 +34,18 @@ def saved_in(folder: Path, rounds: list[list[int]], *flags: str) -> Path:
     return folder
 
 
+@pytest.mark.mpi
+@pytest.mark.parametrize("secret", ["", "s" * 32])
+def test_private_ranks_begin_again_only_if_they_repeat_their_noise(mpirun, tmp_path, monkeypatch, secret):
+    monkeypatch.setenv("DMTL_SITE_SECRET", secret)
+    method = "private-coordinate-descent:epsilon=0.5,step_size=0.1"
+    folder = saved_in(tmp_path / "out", [[30], [20], [30], [30]], "--algorithm", method)
+    done = mpirun(4, "-m", "dmtl", "run", "--resume", str(folder))
+    assert done.returncode == (0 if secret else 5), done.stderr
+    assert ("so all begin again" in done.stderr) == bool(secret)
+    assert ("cannot start again" in done.stderr) == (not secret)
+
+
 def test_a_survivor_whose_only_state_is_later_than_that_of_most_keeps_it(tmp_path):
     folder = saved_in(tmp_path / "out", [[10], [10], [30], [20]], "--algorithm", "local")
     done = dmtl("run", "--resume", str(folder), "--rounds", "600", "--force")
