@@ -8,6 +8,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms import MOCHA, EmpiricalBayes, NetworkLasso
+from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.inheritance import is_declared, keeps_update
 from dmtl.screens.median import Median
 from dmtl.settings.registry import find_component, list_component_names
@@ -140,6 +141,21 @@ def test_a_method_inherits_a_guarantee_only_with_the_update(parent, settings):
     assert plans[0].guarantee
     assert [run.guarantee for run in plans[1:]] == [plans[0].guarantee, ""]
     assert plans[2].weakness
+
+
+def test_a_method_that_changes_what_it_does_with_the_screens_result_loses_the_screens_bound():
+    class Extrapolating(Diffusion):
+        def step(self, state, inbox, mix, task, view):
+            return self.adapt(3 * mix() - 2 * state.psi, state, task, view, 1)
+
+    class Declared(Extrapolating):
+        _amplifies = False
+
+    settings = {"data": CLASSES, "screen": "median", "byzantine": 1}
+    parent, changed, declared = (plan(algorithm=cls(), **settings) for cls in (Diffusion, Extrapolating, Declared))
+    assert parent.guarantee
+    assert (changed.guarantee, declared.guarantee) == ("", parent.guarantee)
+    assert "'Extrapolating' changes the update of 'diffusion'" in changed.weakness
 
 
 def test_a_screen_inherits_a_guarantee_only_with_the_update_or_a_declaration():

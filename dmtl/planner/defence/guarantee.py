@@ -161,6 +161,9 @@ def confirm_guarantee(plan: Plan, guarantee: Guarantee) -> Guarantee:
     if guarantee.holds_per_round and bypasses_aggregate(bind_method(plan), plan.topology):
         name = plan.config.algorithm["name"].rpartition(":")[2]
         return _deny_guarantee(f"{name!r} reads single messages, and a screen bounds only its own aggregate")
+    rests_on_screen = guarantee.bound and guarantee.holds_per_round
+    if rests_on_screen and (weakness := _describe_lost_claim("algorithm", plan.method, "_amplifies")):
+        return _deny_guarantee(weakness)
     return guarantee
 
 
