@@ -110,7 +110,7 @@ ROWS = (
         "`primal-dual` with `--tune`, `--personalise`, `--start-from`, a small budget, or a loss without a likelihood",
         lambda run: run.is_primal_dual and (run.needs_models or run.has_small_budget or not run.fits_bayes),
         "pdmm",
-        "'empirical-bayes' does not take these tasks or options",
+        "'empirical-bayes' does not take these tasks or options, or would send too much",
     ),
     Row(
         "`primal-dual` for one common model, without late messages",

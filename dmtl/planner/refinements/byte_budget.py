@@ -52,6 +52,8 @@ def plan_within_bytes(request: Config, make_plan: Callable[[Config, bool], Plan]
         fewer_rounds = _count_rounds(run, budget, rounds)
     if rounds:
         note = f"--stop bytes gives {rounds:,} rounds, in which a rank sends {_count_bytes(run)(rounds):,.0f} bytes."
+        if run.config.planning.trial_rounds:
+            note += " Each trial of --tune may send as much again."
     else:
         limit = f"the {request.rounds:,} rounds that are set end" if request.rounds else "the method ends"
         note = f"--stop bytes has no effect: {limit} within {budget:,} bytes a rank."
