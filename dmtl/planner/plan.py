@@ -355,6 +355,7 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         estimated_strengths=config.planning.estimated_strengths,
         has_chosen_diffusion=is_chosen and is_perceptron and run.method.consensus,
         has_unstated_scales=config.planning.has_unstated_scales,
+        has_uniform_steps=request.planning.has_uniform_steps,
     )
     return apply_decisions(run, get_decision_log(run).set_without_record(planning=planning))
 

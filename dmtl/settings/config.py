@@ -93,6 +93,8 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """The strengths that were estimated from rows of Byzantine ranks too, with their values. The twin has its own."""
     has_chosen_diffusion: bool = False
     """Whether dmtl has chosen 'diffusion' for a perceptron, whose run then ends with a step against backdoors."""
+    has_uniform_steps: bool = False
+    """Whether all columns share one step size, because the stored state may hold gradients of such steps."""
     has_open_dtype: bool = False
     """Whether ``dtype`` is a default that depends on the class of the user's loss, which only the planner imports."""
     has_unstated_scales: bool = False

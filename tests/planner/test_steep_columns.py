@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -16,13 +17,17 @@ from dmtl.algorithms.one_model.diffusion import Diffusion, State
 from dmtl.cli.check import build_check_sections
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics, compute_pooled_scale, compute_statistics
+from dmtl.formats.table import FORMAT
 from dmtl.planner.building.rank_tasks import RankTasks
 from dmtl.planner.common.batching import collect_fallbacks
 from dmtl.planner.common.saved_models import read_models
 from dmtl.planner.preprocessing.scaling import ScaledRows
+from dmtl.results.earlier.states import list_upgrades
+from dmtl.results.storage.checkpoints import flatten_to_arrays, make_checkpoint
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from dmtl.tasks.linear import compute_shrunken_smoothness
 from tests.support.commands import dmtl as command
+from tests.support.runs import final
 
 pytestmark = pytest.mark.filterwarnings("ignore:the column .* is on another scale", "ignore:a few ranks with large")
 
@@ -300,3 +305,23 @@ def test_large_counts_are_not_blamed_on_the_scale(tmp_path):
     planned = plan({"data": str(tmp_path / "t.npz"), "task": "poisson", "rounds": 1})
     assert planned._factory.step_shortening > 10
     assert not planned.data_warnings()
+
+
+def test_a_stored_tracker_of_unscaled_gradients_goes_on_with_the_steps_that_made_it(table):
+    options = ("--data", table()["data"], "--algorithm", "local-tracking", "--no-baseline")
+    with take_plain_steps():
+        for rounds in ("5", "12"):
+            assert command("run", *options, "--rounds", rounds, "--out", f"until-{rounds}").code == 0
+    config_file = Path("until-5/config.toml")
+    config_file.write_text(config_file.read_text().replace(f"format = {FORMAT}", "format = 21"))
+    for rounds in ("8", "12"):  # The second start reads settings of today's format.
+        assert command("run", "--resume", "until-5", "--rounds", rounds).code == 0
+    assert np.array_equal(*(final(Path(folder), 0)["model.x"] for folder in ("until-5", "until-12")))
+
+
+def test_a_stored_momentum_of_unscaled_gradients_takes_the_same_next_step(table):
+    node = plan(table(algorithm="diffusion:momentum=0.9")).node(0)
+    arrays = flatten_to_arrays(make_checkpoint(node.start()))
+    stored = arrays | {"format": np.array(21), "model.m": node.task.grad(arrays["model.x"])}
+    assert not np.allclose(stored["model.m"], arrays["model.m"])
+    assert np.allclose(next(list_upgrades(stored, lambda x: arrays, node))["model.m"], arrays["model.m"])

@@ -43,6 +43,8 @@ class FedAvgGossip(AdaptThenCombine[State]):
     b_k. A falling schedule removes the drift.
     Differences from the paper: neighbours average in place of a server, with the weights of the graph and not by
     numbers of rows. The first training happens before round 0. Batches are drawn anew, so an epoch may miss some rows.
+    Beside steep columns of a linear model, the other columns take a longer default step, as in 'diffusion'. That is the
+    paper's method on rescaled columns. A stated step size applies to all columns.
 
     Message: psi, f = 1.
     McMahan, Moore, Ramage, Hampson and Aguera y Arcas, "Communication-efficient learning of deep networks from

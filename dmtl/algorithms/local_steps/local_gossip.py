@@ -232,6 +232,8 @@ class LocalGossip(InnerOuter):
     of the average itself, which needs no such term. None of the three averages the mean squares; Chen, Li and Li do,
     "Toward communication efficient adaptive gradient method", FODS 2020. The correction is the control variate of
     Scaffnew. Ours is its decay, and that it is added to steps and not to gradients.
+    Beside steep columns of a linear model, the other columns take a longer default step, as in 'diffusion'. That is the
+    same method on rescaled columns. A stated step size applies to all columns.
 
     Message: (psi, mean squares) in one, f = 2; psi, f = 1, with share_squares=false or inner steps of sgd. In a user's
     own loop: ``dmtl.join(method="local-gossip")``.

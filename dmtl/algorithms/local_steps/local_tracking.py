@@ -62,6 +62,8 @@ class LocalTracking(InnerOuter):
     With ``dmtl.join(method="local-tracking")`` the same corrections go to the gradients of the user's own loop.
     Differences from the paper: the server step size is 1, and c starts at 0, not at the difference from the mean
     gradient.
+    Beside steep columns of a linear model, the other columns take a longer default step, as in 'diffusion'. That is the
+    paper's method on rescaled columns. A stated step size applies to all columns.
 
     Message: (psi, z) in one, f = 2.
     Liu, Lin, Koloskova and Stich, "Decentralized gradient tracking with local steps", Optimization Methods and

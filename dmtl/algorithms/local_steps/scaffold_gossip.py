@@ -46,6 +46,8 @@ class ScaffoldGossip(InnerOuter):
     neighbours and not of all ranks, and most of the drift stays: 'local-tracking' has none there.
     Differences from the paper: neighbours average in place of a server, all ranks take part in all rounds, and the
     control variates are those of its option II.
+    Beside steep columns of a linear model, the other columns take a longer default step, as in 'diffusion'. That is the
+    paper's method on rescaled columns. A stated step size applies to all columns.
 
     Message: (psi, c) in one, f = 2. In a user's own loop: ``dmtl.join(method="scaffold-gossip")``.
     Karimireddy, Kale, Mohri, Reddi, Stich and Suresh, "SCAFFOLD: stochastic controlled averaging for federated

@@ -106,7 +106,7 @@ class RankTasks:
         has_common_step = method.consensus and getattr(method, "common_step", False)
         is_default = has_common_step and method.step_size is None and not (config.stream or config.private)
         is_linear = (config.task or {}).get("name") in LINEAR_LOSSES
-        return is_default and is_linear
+        return is_default and is_linear and not config.planning.has_uniform_steps
 
     def resolve_strengths(self, method: Method, members: Sequence[int]) -> Method:
         """Return the method with relative strengths, such as ``"10%"``, converted to numbers.
