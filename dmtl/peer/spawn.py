@@ -52,7 +52,8 @@ def spawn(train: Callable[[], R], ranks: int = 8, **settings: Any) -> list[R]:
     """Run a training function once for each rank, all in this process and without MPI.
 
     One rank computes at a time, in a fixed order, and each has its own global random generators. So the models are the
-    same in every call, and equal to those of ``mpirun -n RANKS``, bit for bit. An exception on any rank is raised here.
+    same in every call, and equal to those of ``mpirun -n RANKS``, bit for bit, unless a GPU lacks the room for all ranks.
+    An exception on any rank is raised here.
 
     Parameters
     ----------
@@ -406,9 +407,11 @@ def _set_generator_states(state: tuple[Any, ...]) -> None:
     random.setstate(state[0])
     np.random.set_state(state[1])
     if torch := sys.modules.get("torch"):
+        former_seed = torch.initial_seed()
         # If PyTorch was imported after the states were saved, use the state with which a process begins.
         torch.set_rng_state(torch.Generator().get_state() if state[2] is None else state[2])
         if state[3] is not None:
             torch.cuda.set_rng_state_all(state[3])
-        elif torch.cuda.is_available():  # A GPU that had not started yet had only the seed of the processor.
+        elif torch.cuda.is_initialized() or (torch.initial_seed() != former_seed and torch.cuda.is_available()):
+            # The GPU had not started when the states were saved, so it had only the seed of the processor.
             torch.cuda.manual_seed_all(torch.initial_seed())
