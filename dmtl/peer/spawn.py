@@ -52,8 +52,8 @@ def spawn(train: Callable[[], R], ranks: int = 8, **settings: Any) -> list[R]:
     """Run a training function once for each rank, all in this process and without MPI.
 
     One rank computes at a time, in a fixed order, and each has its own global random generators. So the models are the
-    same in every call, and equal to those of ``mpirun -n RANKS``, bit for bit, unless a GPU lacks the room for all ranks.
-    An exception on any rank is raised here.
+    same in every call, and equal to those of ``mpirun -n RANKS``, bit for bit, unless a GPU lacks the room for all
+    ranks. An exception on any rank is raised here.
 
     Parameters
     ----------
