@@ -207,9 +207,22 @@ while [ $# -gt 0 ]; do
 done
 set -- ${options[@]+"${options[@]}"}
 set_up data,report
-[ -z "$only_prints" ] || exec "$bin/dmtl" run ${processes:+--ranks "$processes"} "$@"
+
+print_tasks() { # ARGUMENTS...
+    "$bin/dmtl" run --print-config "$@" 2>/dev/null | grep '^tasks = "0-' || true
+}
+
+run_without_mpi() { # ARGUMENTS...
+    # -n counts processes, so it becomes --ranks only if that leaves out no task.
+    if [ -n "$processes" ] && [ "$(print_tasks --ranks "$processes" "$@")" = "$(print_tasks "$@")" ]; then
+        set -- --ranks "$processes" "$@"
+    fi
+    exec "$bin/dmtl" run "$@"
+}
+
+[ -z "$only_prints" ] || run_without_mpi "$@"
 case " $* " in
-    *' --transport'[\ =]simulated*) exec "$bin/dmtl" run ${processes:+--ranks "$processes"} "$@" ;;
+    *' --transport'[\ =]simulated*) run_without_mpi "$@" ;;
 esac
 
 mpirun=$(system_mpirun)

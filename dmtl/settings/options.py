@@ -182,8 +182,8 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--ranks",
             type=int,
-            help="Number of ranks. For data with tasks of their own, give --tasks instead. Default: one for each task, "
-            "or for each MPI process; otherwise 8.",
+            help="Number of ranks. If the data have more tasks, a run takes the first ones. Default: one for each "
+            "task, or for each MPI process; otherwise 8.",
         ),
         click.option(
             "--compress", "compressor", metavar="COMPRESSOR", help="Compress messages. Default: exact messages."

@@ -63,6 +63,11 @@ def test_a_hostfile_is_answered_with_a_command_of_mpirun_that_works(script, opti
     assert len(read_rank_logs(tmp_path / "it's")) == 2
 
 
+def test_a_number_of_processes_leaves_out_no_task_of_a_printed_configuration(script):
+    assert "\nranks = 65\n" in script("-n 3 --data exam --print-config").stdout
+    assert "\nranks = 3\n" in script("-n 3 --print-config").stdout
+
+
 def test_the_job_decides_its_ranks_and_gets_a_new_folder_when_it_is_repeated(script, tmp_path):
     options = "--byzantine 2 --rounds 3"
     assert script(f"{options} --transport simulated").returncode == 0

@@ -20,6 +20,7 @@ from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_groups, has_shared_rows
 from dmtl.data.collective import Collective
+from dmtl.data.partition import MoreTasksError
 from dmtl.network.generators.common import GraphGenerator, renumber_nodes
 from dmtl.network.weights import Graph
 from dmtl.planner.choices.images import add_image_shape
@@ -93,9 +94,16 @@ def prepare_data_and_network(
     """Read the rows and build the network. Return the log with the components of both, and the facts of the run."""
     config = log.config
     rank_order, reason = choose_rank_order(config)
-    data, network = _read_rows_and_build_network(
-        config, method, ranks, collective, tasks, _Graphs(log, collective, check_size), rank_order
-    )
+    try:
+        data, network = _read_rows_and_build_network(
+            config, method, ranks, collective, tasks, _Graphs(log, collective, check_size), rank_order
+        )
+    except MoreTasksError as error:
+        # A fit analyses the whole table, and a number of processes is no request to leave out tasks.
+        if config.tasks or config.planning.needs_effects or not 0 < config.ranks < error.tasks:
+            raise
+        log = _take_first_tasks(log, error.tasks)
+        return prepare_data_and_network(log, method, ranks, collective, tasks, check_size)
     features = make_optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
     if has_dictionary and config.standardise == "none":
@@ -131,6 +139,13 @@ def prepare_data_and_network(
         can_hold_out=all(task.held_out_rows for task in tasks) if tasks else not forbids_held_out,
         hides_attackers=has_auto_screen(config),
     )
+
+
+def _take_first_tasks(log: DecisionLog, task_count: int) -> DecisionLog:
+    """Return the log of a run that has only as many of the data's tasks as the user has asked for ranks."""
+    ranks = log.config.ranks
+    reason = f"the data have {task_count} tasks, and the run takes the first {ranks}, one for each rank."
+    return log.decide("tasks", f"0-{ranks - 1}", reason, Notice.LOG)
 
 
 def _read_rows_and_build_network(
