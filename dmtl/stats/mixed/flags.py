@@ -33,6 +33,8 @@ SCALE_DOF = 1.5
 """The degrees of freedom per task of the variance by which tasks are compared. Several columns and a prior inform it.
 """
 SWAP_CANDIDATES = 6
+MIN_CLUSTER_COSINE = 0.5
+"""Outliers whose z-scores have a larger cosine may form a cluster. Half of their squares is then a common deviation."""
 MIN_TRUSTED_WEIGHT = 0.5
 """The least weight of the screen with which a task enters the first estimate of the scale."""
 MIN_SCALE = 0.5
@@ -230,6 +232,14 @@ def _select_outliers(p_values: Vec) -> Mask:
     return is_outlying
 
 
+def _has_similar_row(z_scores: Mat) -> Mask:
+    """Return whether each row of ``z_scores`` (m, d) points in about the same direction as another one."""
+    lengths = np.linalg.norm(z_scores, axis=1)
+    is_similar = z_scores @ z_scores.T > MIN_CLUSTER_COSINE * np.outer(lengths, lengths)
+    np.fill_diagonal(is_similar, False)
+    return np.asarray(is_similar.any(axis=1))
+
+
 def _find_swaps(fit: Fit, judge: _Judge, flagged_indices: Indices, suspicion: Mat) -> Indices:
     """Return for each of m flagged tasks the two numeric columns (m, 2) whose exchange repairs it, or -1.
 
@@ -252,6 +262,10 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged_indices: Indices, suspicion: Ma
     raw_x = (tasks.x @ to_raw).reshape(*tasks.y.shape, design.features, design.scores)
     is_oversized = ((fit.units.feature_sizes > 0) | fit.units.out_of_range)[flagged_indices]
     usual_sizes = screen.compute_upper_quartile(fit.columns.variances + fit.columns.means**2)
+    # If the columns had usual sizes before, only the task's model can show that they were swapped. A model that other
+    # tasks share is more likely that of a cluster.
+    is_lone_outlier = judge.misfit.p_values[flagged_indices] < FALSE_ALARM_RATE
+    is_lone_outlier &= ~_has_similar_row(judge.misfit.z_scores[flagged_indices])
 
     best_pairs = np.full((len(flagged_indices), 2), -1)
     best_p_values = np.full(len(flagged_indices), SIGNIFICANCE)
@@ -265,10 +279,7 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged_indices: Indices, suspicion: Ma
         is_ordinary = repaired_columns.variances + repaired_columns.means**2 <= MIN_UNUSUAL_FACTOR**2 * usual_sizes
         is_ordinary &= (repaired_columns.variances > 0) <= fit.columns.variances.any(axis=0)
         is_ordinary &= MIN_UNUSUAL_FACTOR**4 * repaired_columns.variances >= np.median(fit.columns.variances, axis=0)
-        # If the columns had usual sizes before, only the task's model can show that they were swapped.
-        is_ordinary &= (judge.misfit.p_values[flagged_indices] < FALSE_ALARM_RATE)[
-            :, None
-        ] | fit.units.is_unusual_feature[flagged_indices]
+        is_ordinary &= is_lone_outlier[:, None] | fit.units.is_unusual_feature[flagged_indices]
         is_ordinary = np.take_along_axis(is_ordinary, pairs, axis=1).sum(axis=1) == 2
         # Nothing else may be wrong with the task's columns.
         is_ordinary &= np.take_along_axis(is_oversized, pairs, axis=1).sum(axis=1) == is_oversized.sum(axis=1)

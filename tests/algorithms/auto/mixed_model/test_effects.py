@@ -306,6 +306,19 @@ def test_a_swap_is_named_only_if_it_repairs_the_users_values():
     assert Findings(fit_study(Study(site, x, other_slopes, ()))).flags[0][3] == Flag.OUTLYING_SLOPE
 
 
+@pytest.mark.parametrize(("members", "flag"), [(1, Flag.SWAPPED_COLUMNS), (3, Flag.OUTLYING_SLOPE)])
+def test_a_cluster_with_exchanged_slopes_is_not_told_that_its_columns_are_swapped(members, flag):
+    rng = np.random.default_rng(0)
+    site = np.arange(20).repeat(40)
+    x = rng.normal(size=(800, 2))
+    y = np.where(site < members, x @ [-1, 2], x @ [2, -1]) + rng.normal(size=800)
+    assert Findings(fit_study(Study(site, x, y, ()))).flags[0].tolist() == [flag] * members + [0] * (20 - members)
+    # Columns of the wrong size show a swap however many sites have it.
+    x, y = x * [10, 14] + [60, 175], x @ [2, -1] + rng.normal(size=800)
+    swapped = np.where((site < members)[:, None], x[:, ::-1], x)
+    assert {*Findings(fit_study(Study(site, swapped, y, ()))).flags[0][:members]} == {Flag.SWAPPED_COLUMNS}
+
+
 def test_the_mean_keeps_its_digits_if_the_levels_of_a_category_add_up_to_the_constant():
     rng = np.random.default_rng(0)
     x = np.column_stack((np.eye(3)[rng.integers(3, size=400)], np.ones(400)))
