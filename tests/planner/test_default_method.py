@@ -23,7 +23,7 @@ EVEN = {"partition": "iid"}
 DIRECTED = {"topology": "pull"}
 TABLE = [
     ({}, "empirical-bayes"),
-    ({"stop": "settled=1%"}, "empirical-bayes"),
+    ({"stop": "stalled=20"}, "empirical-bayes"),
     ({"compress": "top-k"}, "empirical-bayes"),
     ({"link": "drop=0.2"}, "empirical-bayes"),
     ({"time_varying": "matching"}, "empirical-bayes"),

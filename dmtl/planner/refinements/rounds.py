@@ -14,8 +14,10 @@ import msgspec
 
 from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._decision import Notice
 from dmtl.core._needs import Sharing
+from dmtl.core.errors import CompatibilityError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method, Needs, Screen
 from dmtl.data.split import HELD_OUT, TEST
@@ -41,6 +43,7 @@ from dmtl.planner.common.termination import (
     MAX_RUN_ROUNDS,
     MIN_FIXED_ROUNDS,
     describe_unreliability,
+    parse_stop,
 )
 from dmtl.planner.screening.powerless import find_first_attack_round
 from dmtl.planner.stages.situation import RunFacts
@@ -90,6 +93,11 @@ def decide_rounds(log: DecisionLog, method: Method, screen: Screen, facts: RunFa
         if note := _describe_long_warm_up(method, rounds):
             return log.decide("rounds", rounds, note, Notice.LOG)
         return log.decide("rounds", rounds, reason)
+    if log.request.stop and config.stop and method.planned_rounds and parse_stop(config.stop).figure == SETTLED:
+        raise CompatibilityError(
+            f"{config.algorithm['name']!r} is finished after {method.planned_rounds} rounds, and --stop {config.stop} "
+            "would wait for thousands more. Leave out --stop, or give a method that converges, as --algorithm gossip."
+        )
     averages_per_step = method._convergence.averages_per_step if config.tune else 1
     max_rounds = MAX_RUN_ROUNDS + EXTRA_ROUNDS_PER_RANK * averages_per_step * network.topology.size * (
         Needs.STATIC in method.needs

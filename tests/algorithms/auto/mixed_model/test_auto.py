@@ -60,7 +60,7 @@ def test_a_configuration_made_in_python_gets_the_same_choice():
         ({"algorithm": "auto:2"}, "directions and folds"),
         ({"screen": "median", "topology": "complete"}, "a screen"),
         ({"compressor": "bfloat16"}, "compressed"),
-        ({"stop": "settled=0.1%"}, "--stop"),
+        ({"stop": "settled=0.1%", "rounds": 60}, "--stop"),
         ({"time_varying": "matching", "topology": "complete", "ranks": 300}, "GB of messages"),
         ({"data": "synthetic:rows=20,features=500"}, "501 parameters is too large"),
     ],
