@@ -303,9 +303,10 @@ def simulate(
     test : sequence of tuple, or float, optional
         The test rows ``(X, y)`` of each task, or the share of its arrays to test on. The history then has test errors.
         By default all rows of arrays are training rows. For `data` it is a share, by default 0.3.
-    data : str, path or data frame, optional
+    data : str, path, data frame or list of arrays, optional
         A built-in data set such as ``"produc"``, a file, or a frame of pandas or polars. It may also stand in the place
         of `tasks`. The run is then that of ``dmtl run``, and measures learning alone and the harm of an attack too.
+        A list of arrays ``(X, y)`` is taken as if it were given as `tasks`.
     target : str, optional
         The column of a frame or file to predict.
     task : str, optional
@@ -375,6 +376,11 @@ def simulate(
     if data is None and is_data(tasks):
         data = tasks
         tasks = None
+    elif isinstance(data, list | tuple) and data and all(map(is_arrays, data)):
+        if tasks is not None:
+            raise ConfigError("data is a list of arrays, and tasks is given too. Give the arrays as one of the two.")
+        tasks = data
+        data = None
     components = {"topology": graph, "algorithm": algorithm, "screen": screen}
     settings: dict[str, Any] = {
         **{key: component for key, component in components.items() if component is not None},

@@ -31,6 +31,7 @@ _NEAR_MISSES = {
     **dict.fromkeys(("--batch", "--momentum"), ("--data", _TRAINING_ADVICE)),
     "--async": ("--transport", "Give --transport async under mpirun, or else --transport simulated-async."),
     "--plot": ("--data", "Draw the results afterwards, by 'dmtl report FOLDER --plot convergence'."),
+    "--metric": ("--data", "Choose the metric afterwards, by 'dmtl report FOLDER --metric NAME'."),
     "--val": ("--held-out", "Give --held-out SHARE for validation rows, and --test SHARE for test rows."),
     "--valid": ("--folds", "A fit is cross-validated, and --folds gives the number of folds."),
     "--site": ("--target", "Give the column that names each row's site as --task COLUMN."),

@@ -100,10 +100,10 @@ def expand_shorthands(shorthands: Mapping[str, Any], read_spec: Callable[[str], 
     if data["name"] == "file":
         return new_settings | {"data": _set_table_columns(data, columns)}
     option = format_option(next(iter(columns)))
-    raise ConfigError(
-        f"{option} names a column of a table, and the data are {data['name']!r}. "
-        f"Give the table by --data FILE, or leave out {option}."
-    )
+    remedy = f"Give the table by --data FILE, or leave out {option}."
+    if option == "--drop":
+        remedy += " To lose a share of the messages, give --link drop=SHARE."
+    raise ConfigError(f"{option} names a column of a table, and the data are {data['name']!r}. {remedy}")
 
 
 def _set_local_steps(method: dict[str, Any], steps: Any) -> dict[str, Any]:

@@ -5,6 +5,7 @@ The *schema* says how the run encoded its table's columns, and the *facts* are a
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -153,7 +154,9 @@ def read_exposure_or_ones(table: Table | None, options: ReadOptions, row_count: 
 
 
 def resolve_task_name(facts: Facts, task: str) -> str:
-    """Return the name of a task that the user has given by its name or by its code."""
+    """Return the name of a task that the user has given by its name, its code, or the number in "rank 3"."""
+    if re.fullmatch(r"rank \d+", facts.label) and task in map(str, range(facts.ranks)):
+        return f"rank {task}"
     labels = facts.schema.get_codebook(facts.by).labels if facts.schema else {}
     return task if task in labels.values() else labels.get(task, task)
 
