@@ -36,6 +36,11 @@ _THRESHOLD_FACTORS = (1.0, 0.3, 0.1, 0.03)
 """The factors on that threshold which the last step tries, for labels that depend on a direction of low variance."""
 _MAX_ERROR_RISE = 0.05
 """The rise of the training error rate beyond which a threshold is too high for a rank."""
+_MAX_CLASS_ERROR_RISE = 0.1
+"""The same for each class, beyond one row, since a rare class could vanish within the limit above.
+
+It counts probabilities, because a few training rows stay on the right side long after new ones have crossed over.
+"""
 _MAX_ROWS = 4096
 """The number of training rows, evenly spaced, from which the directions are estimated."""
 
@@ -77,18 +82,27 @@ class Support:
     def refill(self, model: Vec, vote: Vec) -> Vec:
         """Return a model whose unsupported weights are those of the ``vote``.
 
-        It takes the highest threshold that leaves the fit to the training rows nearly as it is, and otherwise none.
+        It takes the highest threshold that nearly keeps the fit to the training rows of each class, and otherwise none.
         """
         removed_length = np.linalg.norm(model[self.weights] - self.prune(model)[self.weights])
         difference = model[self.weights] - vote
         if (length := np.linalg.norm(difference)) > removed_length:
             difference *= removed_length / length
         _, error = self._task.surprise(model)
+        class_sizes = self._task.parts.train.y.sum(axis=0)
+        max_mistakes = self._expect_mistakes(model) + _MAX_CLASS_ERROR_RISE * class_sizes + 1
         for factor in _THRESHOLD_FACTORS:
             refilled_model = self._remove(model, difference, factor * _THRESHOLD)
-            if self._task.surprise(refilled_model)[1] <= error + _MAX_ERROR_RISE:
+            keeps_classes = (self._expect_mistakes(refilled_model) <= max_mistakes).all()
+            if keeps_classes and self._task.surprise(refilled_model)[1] <= error + _MAX_ERROR_RISE:
                 return refilled_model
         return model
+
+    def _expect_mistakes(self, model: Vec) -> Vec:
+        """Return for each class the sum, over its training rows, of the predicted probability of a wrong class."""
+        rows = self._task.parts.train
+        mistakes: Vec = (rows.y * (1 - self._task._predict(rows, model))).sum(axis=0)
+        return mistakes
 
     def _remove(self, model: Vec, weights: Vec, threshold: float) -> Vec:
         """Return a model less the unsupported part of ``weights``. The mean row keeps its activations."""
@@ -135,22 +149,35 @@ class Pruned(Wrapped[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the method's step or count the vote. After the last round, prune and refill the model."""
         if is_vote_due(view.round):
-            state = State(state.inner.x, state.inner, self._count_vote(inbox, view))
+            state = State(state.inner.x, state.inner, self._count_vote(state.vote, inbox, view))
         else:
             inner = self.inner.step(state.inner, inbox, mix, task, view)
             state = State(inner.x, inner, state.vote)
         return self._finish(state, task, view) if view.round + 1 >= self.rounds else state
 
-    def _count_vote(self, inbox: Inbox, view: View) -> Vec:
-        """Return the trimmed mean of the pruned first layers of this rank and of its neighbours."""
+    def _count_vote(self, last_vote: Vec, inbox: Inbox, view: View) -> Vec:
+        """Return the trimmed mean of the pruned first layers of this rank and of its neighbours.
+
+        If so few have arrived that all would be trimmed, the ``last_vote`` stays. Pruning without any refill would
+        discard what the rank has learnt from its neighbours.
+        """
         from dmtl.algorithms.auto.median_pull.vote import compute_vote, count_minority  # Other runs need not load it.
 
         place = self.support.weights
         own_weights = inbox.rows[0][0, place]
         is_present = inbox.valid & (view.weights[1:] > 0)
         minority = count_minority(view.weights)
+        if is_present.sum() <= minority:
+            return last_vote
         others = inbox.messages[:, 0, place]
         return own_weights + compute_vote(own_weights, others, is_present, is_present * 1.0, minority, False)
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
+        """Return the method's metrics. After a vote the trust is unknown, since no screen has judged its messages."""
+        metrics = self.inner.metrics(state.inner, view)
+        if is_vote_due(view.round - 1):
+            return {**metrics, "trust": np.full(len(view.sources), np.nan), "distance": []}
+        return metrics
 
     def _finish(self, state: State, task: Task, view: View) -> State:
         """Return the state with the pruned and refilled model, unless there was no vote or nothing was borrowed."""

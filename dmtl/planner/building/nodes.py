@@ -128,7 +128,7 @@ class NodeFactory:
         if is_instance_of(task, "dmtl.tasks.mlp:MLPTask") and view.sources:
             from dmtl.planner.building.pruning import add_pruning  # Other runs need not load it.
 
-            method = add_pruning(method, task, self.config, self.conditions)
+            method = add_pruning(method, task, self.screen, self.config, self.conditions)
         node = Node(view, task, method, self.screen, attack, channel, self.config.dtype)
         if self.byzantine and rank not in self.byzantine and self.algorithm._sharing is Sharing.VECTORS and shape[0]:
             from dmtl.attacks._cancelling import expose_to_cancelling  # Other runs need not load it.

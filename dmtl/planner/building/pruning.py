@@ -7,20 +7,23 @@ from typing import Any
 from dmtl.algorithms.auto.median_pull.method import MedianPull, gather_borrowed
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.wrappers.pruned import Pruned, Support
-from dmtl.core.types import Algorithm, Task
+from dmtl.core.types import Algorithm, Screen, Task
 from dmtl.network.conditions import Conditions
 from dmtl.settings.config import Config
 from dmtl.tasks.mlp import MLPTask
 
 
-def add_pruning(method: Algorithm[Any], task: Task, config: Config, conditions: Conditions) -> Algorithm[Any]:
+def add_pruning(
+    method: Algorithm[Any], task: Task, screen: Screen, config: Config, conditions: Conditions
+) -> Algorithm[Any]:
     """Return the method with the last step against backdoors, or unchanged if that step does not suit the run.
 
     The step is for classifiers under the default rule of 'median-pull', and under a 'diffusion' that dmtl has chosen.
     A method inside another wrapper has other messages, and a vote needs exact messages of one round from all sides.
+    The guarantee of an anchored screen holds for any number of attackers, and the vote would evade it.
     """
     has_plain_rounds = not (config.compressor or config.time_varying or config.asynchronous or conditions.link.age)
-    if not (isinstance(task, MLPTask) and task.classes and has_plain_rounds):
+    if not (isinstance(task, MLPTask) and task.classes and has_plain_rounds) or screen.anchored:
         return method
     if isinstance(method, MedianPull) and method.trust_majority and method.strength:
         return Pruned(method, config.rounds, Support(task), _has_borrowed)

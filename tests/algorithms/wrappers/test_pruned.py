@@ -6,6 +6,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms.wrappers.pruned import Pruned, Support
+from dmtl.results.recorder import collect_diagnostics
 from dmtl.runtime.simulated import run_nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
@@ -66,6 +67,38 @@ def test_labels_that_depend_on_a_direction_of_low_variance_are_still_learnt(tmp_
         assert node.task.evaluate(state.x)["test_error"] <= node.task.evaluate(state.model.inner.x)["test_error"] + 0.1
 
 
+def test_a_rare_class_that_depends_on_a_direction_of_low_variance_is_kept(tmp_path):
+    rng = np.random.default_rng(0)
+    y = (np.arange(1500) < 60).astype(int)
+    x = rng.normal(size=(1500, 3)) @ rng.normal(size=(3, 20)) + 0.02 * rng.normal(size=(1500, 20))
+    x[:, 0] += 0.5 * y
+    np.savez(tmp_path / "rows.npz", x=x, y=y, task=np.arange(1500) % 5)
+    settings = {"data": str(tmp_path / "rows.npz"), "task": "mlp:hidden=8", "algorithm": "auto:step_size=0.015"}
+    nodes = make_nodes(settings | {"rounds": 50})
+    states = run_nodes(nodes, 50)
+    errors = [node.task.evaluate(state.x)["test_error"] for node, state in zip(nodes, states, strict=True)]
+    assert all(state.model.is_finished for state in states)
+    assert np.mean(errors) < y.mean() / 2
+
+
+def test_a_rank_that_misses_a_vote_keeps_the_earlier_one(settings):
+    nodes = make_nodes(settings | {"rounds": 50, "split": "0|1-4@48-49"})
+    earlier_states = run_nodes(nodes, 48)
+    states = run_nodes(nodes, 50)
+    np.testing.assert_array_equal(states[0].model.vote, earlier_states[0].model.vote)
+    assert not np.array_equal(states[1].model.vote, earlier_states[1].model.vote)
+
+
+def test_a_vote_gives_no_trust_to_an_attacker_that_the_screen_rejects(settings):
+    attack = {"byzantine": [4], "attack": "gaussian", "screen": "multi-krum:1"}
+    nodes = make_nodes(settings | attack | {"algorithm": "default", "test_set": "common"})
+    assert isinstance(nodes[0].algorithm, Pruned)
+    before, during, after = (collect_diagnostics(nodes[0], run_nodes(nodes, rounds)[0]) for rounds in (23, 24, 25))
+    assert before["trust"][-1] == after["trust"][-1] == 0
+    assert np.isnan(during["trust"]).all()
+    assert not len(during["status"])
+
+
 def test_a_run_in_several_calls_equals_one_call(settings):
     with np.load(settings["data"]) as rows:
         tasks = [(rows["x"][rank::5], rows["y"][rank::5]) for rank in range(5)]
@@ -84,6 +117,7 @@ def test_a_run_in_several_calls_equals_one_call(settings):
         ({"algorithm": "default", "test_set": "common"}, True),
         ({"algorithm": "diffusion"}, False),
         ({"algorithm": "median-pull"}, False),
+        ({"algorithm": "default", "test_set": "common", "screen": "gate-cap-anchor:step_size=0.1"}, False),
         ({"compressor": "bfloat16"}, False),
     ],
 )
