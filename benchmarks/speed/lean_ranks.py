@@ -28,10 +28,10 @@ HERE = Path(__file__).resolve().parent
 TIMEOUT = 900
 RANKS = 10
 GRAPH = "random-regular:d=6"
-SCREENED_JOB = (
-    f"run --data produc --tasks 0-9 --test 0.7 --algorithm laplacian --rounds 100 --topology {GRAPH} "
-    "--byzantine 20% --attack sign-flip --screen auto --quiet"
-)
+JOB = f"run --data produc --tasks 0-9 --test 0.7 --rounds 100 --topology {GRAPH} --byzantine 20% --attack sign-flip -q"
+SCREENED_JOB = f"{JOB} --algorithm laplacian --screen auto"
+PLAIN_JOB = f"{JOB} --algorithm laplacian:solver=gradient,strength=1 --screen trimmed-mean:b=1 --force"
+"""The job whose update is that of the floor."""
 GOSSIP = {"algorithm": "laplacian:solver=gradient", "rounds": 100}
 
 Row = tuple[str, str]
@@ -63,19 +63,27 @@ def read_median_rank(folder: Path, side: str) -> dict[str, float]:
 
 
 def measure_job(options: Namespace, folder: Path) -> Iterator[Row]:
-    """Run the screened job and the floor in turns."""
+    """Run both jobs and the floor in turns."""
     prepare_floor(folder)
     turns = []
     for turn in range(options.turns):
-        probe = [str(HERE / "lean_ranks_probe.py"), ".", *SCREENED_JOB.split(), "--out", f"run-{turn}"]
-        floor = [str(HERE / "lean_ranks_floor.py"), "."]
-        for arguments in (floor, probe) if turn % 2 else (probe, floor):
+        probe = [str(HERE / "lean_ranks_probe.py"), "."]
+        jobs = [
+            ("screened", "dmtl", [*probe, *SCREENED_JOB.split(), "--out", f"screened-{turn}"]),
+            ("floor", "floor", [str(HERE / "lean_ranks_floor.py"), "."]),
+            ("plain", "dmtl", [*probe, *PLAIN_JOB.split(), "--out", f"plain-{turn}"]),
+        ]
+        costs = {}
+        for name, side, arguments in reversed(jobs) if turn % 2 else jobs:
             run(harness.mpi_job(RANKS, options.python, arguments), folder)
-        turns.append((read_median_rank(folder, "dmtl"), read_median_rank(folder, "floor")))
+            costs[name] = read_median_rank(folder, side)
+        turns.append((costs["screened"] | {"plain round": costs["plain"]["round"]}, costs["floor"]))
     for label, name, floor_name in (
         ("the screened job", "job", "job"),
-        ("a round", "round", "round"),
-        ("a round with twin and evaluations", "whole round", "round"),
+        ("a round of the floor's algorithm", "plain round", "round"),
+        ("the median round with a learnt strength", "round", "round"),
+        ("the mean round with a learnt strength", "mean round", "round"),
+        ("the median round with twin and evaluations", "whole round", "round"),
     ):
         floor_seconds = median(floor[floor_name] for _, floor in turns)
         ratios = [ours[name] / floor[floor_name] for ours, floor in turns]

@@ -103,6 +103,8 @@ def main(folder: Path) -> None:
             evaluations = len(watch.calls["evaluation"]) / len(watch.calls["round"])
             extras = watch.find_median("twin") + evaluations * watch.find_median("evaluation")
             costs["round"] = watch.find_median("round")
+            # The last round also personalises.
+            costs["mean round"] = sum(watch.calls["round"][:-1]) / (len(watch.calls["round"]) - 1)
             costs["whole round"] = costs["round"] + extras
         (folder / f"dmtl-{rank}.json").write_text(json.dumps(costs))
         end_job(backend, code)

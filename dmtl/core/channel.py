@@ -355,7 +355,11 @@ class Channel:
         links = layout.tail
         packed = np.ascontiguousarray(layout.flatten(inbox.flat))
         raw_bytes = packed.view(np.uint8)[:, -self.size :]
-        block = encoding.unpack(raw_bytes, self._packed_shape[1], self.dtype).reshape(-1, *self.shape)
+        rows: Any = slice(None)
+        originals = rows
+        if not layout.is_single:  # Several nodes of a batch have received the same message.
+            _, originals, rows = np.unique(packed.view(f"V{packed[0].nbytes}")[:, 0], True, True)
+        block = encoding.unpack(raw_bytes[originals], self._packed_shape[1], self.dtype).reshape(-1, *self.shape)[rows]
         ages = links.flatten(inbox.age).copy()
         missing_rows = layout.tail_entries[find_silent(links.flatten(inbox.messages)) | (ages < 0)]
         if len(missing_rows):

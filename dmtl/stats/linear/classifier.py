@@ -270,14 +270,21 @@ class _SparseClassRows(ClassRows):
 
 
 def fit_classifiers(
-    x: Any, labels: Mat, scales: Vec, variances: Vec, level_variance: float = 0.0, offsets: Mat | None = None
+    x: Any,
+    labels: Mat,
+    scales: Vec,
+    variances: Vec,
+    level_variance: float = 0.0,
+    offsets: Mat | None = None,
+    tolerance: float | None = None,
 ) -> Block:
     """Return the modes (g, p + 1, c) of the classifier of dense or sparse rows ``x`` (m, p), under g priors around 0.
 
     ``labels`` (m, classes) are one-hot rows times their weights. A slope's prior variance is one of the ``variances``
     (g,) times the square of its entry in ``scales`` (p,). The score of the mean row has the ``level_variance``, and
     without one the intercept, which comes last, is 0. ``offsets`` (m, c) are added to the scores. If they have a single
-    column, so have the modes, which then give the log odds of the second class.
+    column, so have the modes, which then give the log odds of the second class. The ``tolerance`` is that of
+    ``find_modes``.
     """
     scores = np.zeros(labels.shape) if offsets is None else offsets
     weights = labels.sum(axis=1)
@@ -297,7 +304,9 @@ def fit_classifiers(
     start = np.zeros((scores.shape[1], rows.coordinates.shape[0]))
     precisions = np.ones((len(variances), 1, start.shape[1]))
     precisions[..., :-1] = 1 / variances[:, None, None]
-    points = rows.find_modes(start, rows.assess(np.ascontiguousarray(scores.T, rows.labels.dtype)), precisions).points
+    points = rows.find_modes(
+        start, rows.assess(np.ascontiguousarray(scores.T, rows.labels.dtype)), precisions, tolerance=tolerance
+    ).points
     slopes = scales * to_slopes(points[..., :-1])
     return cast(Block, np.concatenate((slopes, level[0, 0] * points[..., -1:] - slopes @ centre[:, None]), axis=-1).mT)
 

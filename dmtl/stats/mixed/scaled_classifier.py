@@ -50,6 +50,8 @@ _MAX_ORIGINALS = 1000
 _ENOUGH_VALIDATED_ROWS = 200
 _TEMPERING = 0.5
 """The power of the held-out likelihood that weighs a model. It is below 1, since a few outliers decide a log loss."""
+_FOLD_TOLERANCE = 0.03
+"""The tolerance of a fit in a fold. It changes a held-out loss by far less than the choice of the folds does."""
 _MAX_LAG = 8.0
 """A model whose held-out log loss trails by this much, in rows of mean weight, is not fitted in further folds."""
 _MIN_SHARE = 0.02
@@ -109,16 +111,16 @@ def fit_candidates(rows: Observations, design: Design, size: int) -> Candidates:
         proposals = (plain_scales, True), (separating_scales, has_scaled), (units * (plain_scales > 0), has_units)
         return [scales for scales, is_used in proposals if is_used]
 
-    def fit_models(is_wanted: Mask, x: Mat, labels: Mat) -> Block:
+    def fit_models(is_wanted: Mask, x: Mat, labels: Mat, tolerance: float | None = None) -> Block:
         """Return a model for each of the scales and variances, which is 0 unless it ``is_wanted``."""
         models = np.zeros((*is_wanted.shape, x.shape[1] + 1, labels.shape[1]))
         for index, scales in enumerate(list_scales(x, labels)):
             if is_wanted[index].any():
-                models[index, is_wanted[index]] = _fit_modes(x, labels, scales, variances[is_wanted[index]])
+                models[index, is_wanted[index]] = _fit_modes(x, labels, scales, variances[is_wanted[index]], tolerance)
         return models
 
     is_racing = np.ones((1 + has_scaled + has_units, len(variances)), bool)
-    losses = cross_validate(partial(fit_models, is_racing), x, labels, is_racing)
+    losses = cross_validate(partial(fit_models, is_racing, tolerance=_FOLD_TOLERANCE), x, labels, is_racing)
     if not has_scaled and losses[1].min() > losses[0, 0] - _MIN_GAIN:
         return Candidates()
     shares = weigh_by_losses(losses.ravel()).reshape(losses.shape)
@@ -187,7 +189,7 @@ def _propose_scales(x: Mat, labels: Mat) -> tuple[Vec, Vec]:
 
 def fit_both_classifiers(x: Mat, labels: Mat) -> Block:
     """Return the models (2, g, p + 1, classes) of the candidate and of a plain ridge, for all ``_SCORE_VARIANCES``."""
-    return np.array([_fit_modes(x, labels, scales) for scales in _propose_scales(x, labels)])
+    return np.array([_fit_modes(x, labels, scales, tolerance=_FOLD_TOLERANCE) for scales in _propose_scales(x, labels)])
 
 
 def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat, is_racing: Mask | None = None) -> Mat:
@@ -238,8 +240,10 @@ def _assign_folds(x: Mat, classes: NDArray[np.intp]) -> NDArray[np.intp]:
     return folds
 
 
-def _fit_modes(x: Mat, labels: Mat, scales: Vec, variances: Vec = _SCORE_VARIANCES) -> Block:
+def _fit_modes(
+    x: Mat, labels: Mat, scales: Vec, variances: Vec = _SCORE_VARIANCES, tolerance: float | None = None
+) -> Block:
     """Return the posterior modes (g, p + 1, classes) of a softmax model, for g ``variances`` of the scores."""
     shares = labels.sum(axis=1) / labels.sum()
     spread = shares @ np.square((x - shares @ x) * scales).sum(axis=1)
-    return fit_classifiers(x, labels, scales, variances / (spread or 1.0), LEVEL_VAR)
+    return fit_classifiers(x, labels, scales, variances / (spread or 1.0), LEVEL_VAR, tolerance=tolerance)
