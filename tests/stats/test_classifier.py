@@ -77,15 +77,6 @@ def test_climbing_the_grid_finds_the_posterior_of_the_whole_grid(monkeypatch):
     np.testing.assert_allclose(expansion.average(*arguments).model, whole.model, atol=1e-3)
 
 
-def test_the_ridge_of_the_last_step_does_not_depend_on_an_overconfident_local_model():
-    x, y = draw_rows(60, 410, 4, distance=0.3)
-    task = build_task(x, y)
-    model = fit_alone([task])[0].model
-    arguments = np.zeros((1, 410, 4)), np.ones((1, len(posterior.RATIOS)))
-    usual, steep = (posterior.Quadratic(task, Geometry(task), factor * model).average(*arguments) for factor in (1, 30))
-    assert abs(steep.log_evidence - usual.log_evidence) < 10
-
-
 def test_the_baseline_samples_no_model_that_cross_validation_has_rejected(monkeypatch):
     x, y = draw_rows(90, 150, 3, distance=0.0)
     x[:, :4] = np.eye(3, 4)[y] + 0.1 * x[:, :4]

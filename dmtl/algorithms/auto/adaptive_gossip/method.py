@@ -154,11 +154,12 @@ class AdaptiveGossip(Algorithm[State]):
         """Screen the proposals, and update the rank with the resulting centre."""
         apply_edge_weights(mix, inbox, view)
         centre = mix(0)
-        is_used = mix._find_used(inbox.valid)
+        is_valid = inbox.valid
+        is_used = mix._find_used(is_valid)
         # A screen that drops neighbours may still find the rank's cluster, or its honest neighbours.
         if not (cast(Likelihood, task).has_noise or mix._may_drop()):
-            state = state._replace(is_unlike=each(_check_likeness, state, inbox.messages, inbox.valid, task))
-        return call_by_branch(self.update, state, centre, inbox.messages, inbox.valid, task, is_used)
+            state = state._replace(is_unlike=each(_check_likeness, state, inbox.messages, is_valid, task))
+        return call_by_branch(self.update, state, centre, inbox.messages, is_valid, task, is_used)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
     def update(
@@ -170,8 +171,9 @@ class AdaptiveGossip(Algorithm[State]):
         no finite evidence. Later a median may return the rank's own proposal, which then holds earlier messages.
         ``is_used`` marks the messages that the screen has not dropped, which by default are all valid ones.
         """
-        is_own_proposal = np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal)
-        if not is_valid.any() or (not state.updates and is_own_proposal):
+        if not is_valid.any():
+            return state
+        if not state.updates and np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal):
             return state
         is_source = is_valid if is_used is None else is_used | (is_valid & ~is_used.any())
         echo = _estimate_own_share(centre, state.proposal, messages[:, 0], is_source) * state.echo

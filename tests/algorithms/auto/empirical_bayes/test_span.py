@@ -86,7 +86,9 @@ def test_the_state_grows_in_proportion_to_the_features():
     assert count_bytes(1000) <= 4 * count_bytes(250)
 
 
-def test_batches_single_nodes_and_a_resumed_run_have_equal_bits_and_a_dense_checkpoint_resumes(tmp_path, monkeypatch):
+def test_batches_single_nodes_and_a_resumed_run_have_equal_bits_and_a_dense_checkpoint_resumes(
+    tmp_path, monkeypatch, request
+):
     def fit(name, rounds):
         assert command(*WIDE, "--ranks", "8", "--rounds", rounds, "--out", str(tmp_path / name)).code == 0
         assert command("run", "-q", "--resume", str(tmp_path / name), "--rounds", "20").code == 0
@@ -97,11 +99,12 @@ def test_batches_single_nodes_and_a_resumed_run_have_equal_bits_and_a_dense_chec
     monkeypatch.setenv("DMTL_BATCHING", "off")
     np.testing.assert_array_equal(fit("single", "20"), whole)
 
+    request.getfixturevalue("exact_messages")
     with monkeypatch.context() as patch:
         use_dense_spectra(patch)
         assert command(*WIDE, "--ranks", "8", "--rounds", "8", "--out", str(tmp_path / "dense")).code == 0
     assert command("run", "-q", "--resume", str(tmp_path / "dense"), "--rounds", "20").code == 0
-    np.testing.assert_allclose(dmtl.load(tmp_path / "dense").models, whole, atol=2e-3)  # Messages round otherwise.
+    np.testing.assert_allclose(dmtl.load(tmp_path / "dense").models, fit("exact", "20"), atol=1e-5)
 
 
 @pytest.mark.mpi
