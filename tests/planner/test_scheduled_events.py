@@ -25,6 +25,7 @@ def simulate(**settings):
         ({"join": "3@100", "rounds": 40}, 40),
         ({"join": "3@100", "algorithm": "diffusion"}, 300),
         ({"join": "3@400", "algorithm": "diffusion"}, 700),
+        ({"join": "3@400", "algorithm": "private-coordinate-descent:epsilon=0.5,step_size=0.1"}, 300),
     ],
 )
 def test_the_rounds_reach_beyond_the_last_event(settings, rounds):

@@ -36,6 +36,7 @@ from dmtl.planner.checked_run import (
 from dmtl.planner.choices.images import is_cnn
 from dmtl.planner.choices.method import describe_unfinished
 from dmtl.planner.common.decisions import DecisionLog
+from dmtl.planner.common.privacy_budget import has_epsilon
 from dmtl.planner.common.termination import (
     DEFAULT_STOP,
     FAST_SOLVER_STOP,
@@ -162,11 +163,14 @@ def _extend_past_faults(plan: Plan) -> Plan:
     """Lengthen a run without a requested length, so that it goes on well beyond its last scheduled event.
 
     After that event the run has its whole planned length again, or at least as many rounds as before the event and no
-    fewer than ``MIN_ROUNDS_AFTER_FAULT``. An event beyond ``MAX_RUN_ROUNDS`` is one that shall never happen.
+    fewer than ``MIN_ROUNDS_AFTER_FAULT``. An event beyond ``MAX_RUN_ROUNDS`` is one that shall never happen. A run
+    with an epsilon keeps its length, because further rounds would spend more than the total that it has stated.
     """
     log = get_decision_log(plan)
     config = plan.config
     if log.request.rounds or config.stream or config.stop or not plan.method._sharing.has_messages:
+        return plan
+    if has_epsilon(config.algorithm):
         return plan
     event_rounds = [round for _, _, round in _list_faults(plan)] + [split.end for split in plan.conditions.splits]
     last_event = max((round for round in event_rounds if round <= MAX_RUN_ROUNDS), default=0)
