@@ -36,6 +36,8 @@ _FALLING_STEP = "0.1/sqrt(t)"
 """The step size where no curvature of the loss is known."""
 _STREAM_STEP = 0.003
 """The step size of a neural network on a stream, which has no rows for trials."""
+_STREAM_FEATURES = 100
+"""Plain gradient steps of that size on single squared errors were stable with 3, 12 and this many features."""
 
 
 def settle_method(draft: Draft, has_small_budget: bool) -> tuple[Draft, str]:
@@ -62,7 +64,12 @@ def choose_method(draft: Draft, has_small_budget: bool) -> tuple[Spec, str]:
     task = None if loss in (*NEURAL_LOSSES, *PERSONALISABLE_LOSSES) else _build_first_task(draft)
     situation = describe_situation(draft, task, has_small_budget)
     row = choose_row(situation)
-    return _add_settings(row.method, situation, config.algorithm, task), row.reason
+    stated = config.algorithm
+    is_neural_regression = loss in NEURAL_LOSSES and not draft.facts.data.pool.classes
+    if row.method == "diffusion" and situation.is_stream and is_neural_regression and "" not in stated:
+        # The gradient of a squared error has no bound, so the long first steps of the falling schedule diverge.
+        stated = {"step_size": _STREAM_STEP * min(1, _STREAM_FEATURES / draft.facts.features), **stated}
+    return _add_settings(row.method, situation, stated, task), row.reason
 
 
 def _add_settings(name: str, situation: Situation, stated: Spec, task: Task | None) -> Spec:
