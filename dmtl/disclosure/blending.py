@@ -5,6 +5,7 @@ Theory of operation
 The models of many rounds determine a site's sums of products, so these sums must single out no unit. The exposed units
 are divided into *cells* of ``min_count`` units or more, and each row gets the mean features of its cell. The means of
 the columns stay as they are, and least squares stays unbiased. Taking units out of the rest may expose further ones.
+A cell is also large enough that no unit dominates its mean by having most of its rows.
 
 At a small site that can take most units. It then leaves out the columns in which the fewest units stand out, by making
 them constant, until the rest can be hidden. This always ends: without any column, no feature is sent.
@@ -24,6 +25,7 @@ from dmtl.disclosure.exposure import (
     find_marked_rows,
     find_rare_cells,
     find_rare_columns,
+    is_dominated,
     mark_deviations,
     number_units,
 )
@@ -66,14 +68,23 @@ def blend_exposed_rows(
     for column in np.flatnonzero(is_left_out):
         blended_x[:, column] = _choose_constant(x[:, [column]], groups, min_count)
     cells = np.full(len(x), -1)
-    blended_units = order[is_blended[order]]
-    for cell, members in enumerate(np.array_split(blended_units, len(blended_units) // min_count or 1)):
+    for cell, members in enumerate(_divide_into_cells(order[is_blended[order]], np.bincount(units), min_count)):
         if len(members):
             rows = np.concatenate([np.flatnonzero(units == unit) for unit in members])
             first = blended_x[rows[0]]
             blended_x[rows] = first + (blended_x[rows] - first).mean(axis=0)  # Equal values stay exact.
             cells[rows] = cell
     return BlendedRows(blended_x, cells, is_left_out & (np.ptp(x, axis=0) > 0) if len(x) else is_left_out)
+
+
+def _divide_into_cells(units: NDArray[np.int64], sizes: NDArray[np.int64], min_count: int) -> list[NDArray[np.int64]]:
+    """Return as many cells of some ``units`` as leave none dominated, or one. ``sizes`` count each unit's rows."""
+    units = units[np.argsort(-sizes[units], kind="stable")]  # Units of similar size cover each other best.
+    for count in range(len(units) // min_count, 1, -1):
+        cells = np.array_split(units, count)
+        if not any(is_dominated(sizes[cell], min_count) for cell in cells):
+            return cells
+    return [units]
 
 
 def _choose_constant(column: Mat, groups: Groups, min_count: int) -> float:
@@ -86,13 +97,15 @@ def _choose_units(table: Mat, groups: Groups, order: NDArray[np.int64], min_coun
     """Return the units that must be blended, or None if they exceed ``max_units``. ``order`` chooses companions.
 
     Where the columns are about as many as the rows, some combination marks each row, and none stands out. So the second
-    attempt looks only at combinations of indicators, such as the sum that marks a level without a feature.
+    attempt looks only at combinations of indicators, such as the sum that marks a level without a feature. With as
+    many indicators as units, the rows are the few vectors of 0 and 1 in the span of the sums, so all are blended.
     """
     units = number_units(groups, len(table))
     is_indicator = ((table == table.min(axis=0, initial=np.inf)) | (table == table.max(axis=0, initial=-np.inf))).all(0)
     is_indicator &= (table != table[:1]).any(axis=0)
-    if is_indicator.sum() >= len(order):
-        is_indicator[:] = False
+    sizes = np.bincount(units)
+    if is_indicator.sum() >= len(order) and not find_rare_columns(table, groups, min_count).any():
+        return np.ones(len(order), np.bool_)
 
     for is_combined in (np.ones_like(is_indicator), is_indicator):
         is_blended = np.zeros(len(order), np.bool_)
@@ -103,8 +116,9 @@ def _choose_units(table: Mat, groups: Groups, order: NDArray[np.int64], min_coun
             )
             if is_exposed.any():
                 is_blended[units[is_rest][is_exposed]] = True
-            elif 0 < is_blended.sum() < min(min_count, len(order)):
-                is_blended[order[is_blended[order].argmin()]] = True
+            elif is_dominated(sizes[is_blended], min_count) and not is_blended.all():
+                others = order[~is_blended[order]]
+                is_blended[others[np.abs(sizes[others] - sizes[is_blended].max()).argmin()]] = True
             else:
                 return is_blended
     return None

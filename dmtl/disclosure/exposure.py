@@ -21,6 +21,8 @@ Groups = NDArray[np.int64] | None
 
 _MAX_RESIDUAL = 1e-6
 """A combination of columns marks some rows if the others have less than this share of its sum of squares."""
+_MIN_COVER = 0.25
+"""The other terms of a sum must have this share of the largest one's square. They then blur it by half its size."""
 
 
 def name_units(has_groups: bool) -> str:
@@ -52,6 +54,15 @@ def count_units_by_code(codes: NDArray[np.int64], groups: Groups, code_count: in
     if groups is not None:
         codes = np.unique(np.column_stack((codes, groups)), axis=0)[:, 0]
     return np.bincount(codes, minlength=code_count)
+
+
+def is_dominated(sizes: Vec, min_count: int) -> bool:
+    """Return whether a sum of independent terms with these ``sizes``, one for each unit, is close to its largest term.
+
+    The ``min_count`` - 1 largest terms do not count as cover, as in the p % rule for tables of magnitudes.
+    """
+    squares = np.sort(np.square(sizes))[::-1]
+    return bool(len(squares)) and not squares[min_count - 1 :].sum() > _MIN_COVER * squares[0]
 
 
 def mark_whole_units(rows: Mask, groups: Groups) -> Mask:

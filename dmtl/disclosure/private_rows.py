@@ -5,7 +5,8 @@ Theory of operation
 A site divides its training rows into disjoint cells, and each sum that it sends covers whole cells. No column is rare
 in any cell, as ``exposure`` defines it, and so none is rare in a sum or a difference. The cells are the complete
 and the incomplete rows of each fold, and the *private* rows. These are in no summary, but the site's own model learns
-from them. The means and variances cover them, so further rows join them until no column with a sent mean is rare there.
+from them. The means and variances cover them, so further rows join them until no column with a sent mean is rare there,
+and no group has so many of the private rows that it dominates their mean.
 
 Rows become private for their features alone, which leaves a regression unbiased. To leave out a site's only two deaths
 would report a site without deaths, so a site with a rare target or class hides all its targets; see ``count_ranges``.
@@ -25,9 +26,12 @@ from dmtl.disclosure.exposure import (
     find_marked_rows,
     find_rare_cells,
     find_rare_columns,
+    is_dominated,
     mark_deviations,
     mark_whole_units,
+    number_units,
 )
+from dmtl.disclosure.secret_weights import WEIGHT_BLUR
 
 Labels = NDArray[np.int64]
 
@@ -124,7 +128,12 @@ class SummedRows:
         all_measured = np.hstack((measured, measured_target))
         is_incomplete = np.zeros_like(is_shared) if self.is_incomplete is None else self.is_incomplete
 
+        units = number_units(self.groups, len(order))
+        unit_sizes = np.bincount(units)[units]
+
         def exposes_private_rows() -> bool:
+            if is_dominated(np.unique(units[~is_shared], return_counts=True)[1], self.min_count):
+                return True
             return bool(find_rare_columns(all_measured[~is_shared], self._get_groups(~is_shared), self.min_count).any())
 
         while count_units(is_shared & ~is_incomplete, self.groups) >= min_size:
@@ -138,6 +147,8 @@ class SummedRows:
                 is_shared &= ~is_incomplete
             elif (is_exposed := np.any([self.find_exposed(cell, with_targets=False) for cell in cells], axis=0)).any():
                 is_shared &= ~mark_whole_units(is_exposed, self.groups)
+            elif (is_unusual := self._find_unusual_size(is_shared)).any():
+                is_shared &= ~is_unusual
             elif exposes_private_rows():
                 while is_shared.any() and exposes_private_rows():
                     # The next private row differs from the others where too few do, and nowhere else.
@@ -145,7 +156,8 @@ class SummedRows:
                     counts = count_units(deviations[~is_shared], self._get_groups(~is_shared))
                     gains = deviations[:, (counts > 0) & (counts < self.min_count)].sum(axis=1)
                     costs = (self.min_count - 1) * deviations[:, counts == 0].sum(axis=1) - gains
-                    row = np.lexsort((order, costs, gains == 0, ~is_shared))[0]
+                    size_gaps = np.abs(unit_sizes - unit_sizes[~is_shared].max())
+                    row = np.lexsort((order, size_gaps, costs, gains == 0, ~is_shared))[0]
                     is_shared &= ~mark_whole_units(np.arange(len(order)) == row, self.groups)
             elif find_rare_columns(self.targets[cells[0]], self._get_groups(cells[0]), self.min_count).any():
                 return replace(self, is_shared=is_shared, has_rare_target=True)
@@ -156,6 +168,20 @@ class SummedRows:
             else:
                 return replace(self, is_shared=is_shared)
         return None
+
+    def _find_unusual_size(self, rows: Mask) -> Mask:
+        """Return those of some ``rows`` (m,) whose group a nested summary would single out by its number of rows.
+
+        The means count each row once, and the summary each group about once. In their difference, a group counts as
+        far as its size differs from the usual one, or as its secret weight differs from 1.
+        """
+        if self.groups is None or not self.is_nested:
+            return np.zeros_like(rows)
+        labels, sizes = np.unique(self.groups[rows], return_counts=True)
+        gaps = np.abs(sizes - np.median(sizes))
+        if not (gaps.any() and is_dominated(np.hypot(gaps, sizes * WEIGHT_BLUR / np.sqrt(3)), self.min_count)):
+            return np.zeros_like(rows)
+        return rows & (self.groups == labels[gaps.argmax()])
 
     def _get_groups(self, rows: Mask) -> Groups:
         return None if self.groups is None else self.groups[rows]

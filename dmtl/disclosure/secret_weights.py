@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Vec
 
-_WEIGHT_BLUR = 0.05
+WEIGHT_BLUR = 0.05
 """The largest relative change of a row's weight. It moves an effect by about 3 % of its standard error."""
 
 
@@ -30,4 +30,4 @@ def draw_secret_factors(count: int, *secrets: NDArray[Any]) -> Vec:
     """Return so many random factors near 1, which differ whenever one of the ``secrets`` does."""
     secret = np.concatenate([array.ravel() for array in secrets]).round(6) + 0.0  # Adding 0 makes -0 and 0 the same.
     rng = np.random.default_rng(int.from_bytes(sha256(secret.tobytes()).digest()))
-    return rng.uniform(1 - _WEIGHT_BLUR, 1 + _WEIGHT_BLUR, count)
+    return rng.uniform(1 - WEIGHT_BLUR, 1 + WEIGHT_BLUR, count)

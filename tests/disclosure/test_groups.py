@@ -5,6 +5,7 @@ import pandas as pd
 import pytest
 
 import dmtl
+from dmtl.disclosure.blending import blend_exposed_rows
 from dmtl.disclosure.count_ranges import find_count_ranges
 from dmtl.disclosure.exposure import find_marked_rows
 from dmtl.stats.mixed.groups import GroupedRows, unpack_sums
@@ -127,3 +128,25 @@ def test_a_formula_learns_no_scale_from_two_patients(tmp_path):
         return plan.pool.x[-1, 0]
 
     assert find_feature(0) == find_feature(1)
+
+
+def draw_frequent_visitor(dialysis):
+    """The first patient has 12 visits, and the others have two."""
+    table = draw_clinic(0, patients=80, visits=12, dialysis=dialysis)
+    return table[(table.patient == 0) | (table.index % 12 < 2)]
+
+
+def test_a_patient_with_many_visits_does_not_dominate_the_blended_rows():
+    table = draw_frequent_visitor(dialysis=1)
+    x, groups = table[["age", "height", "dialysis"]].to_numpy(), table.patient.to_numpy()
+    cells = blend_exposed_rows(x, table[["y"]].to_numpy(), 3, np.random.default_rng(0), groups).cells
+    assert 2 * 12 < np.count_nonzero(cells == cells[0]) < 40
+
+
+@pytest.mark.parametrize(("dialysis", "formula"), [(1, ""), (15, ",formula=y ~ age + height + (1 | site/patient)")])
+def test_a_patient_with_many_visits_does_not_dominate_the_rows_outside_a_summary(dialysis, formula, tmp_path):
+    """Others get the sum of these rows from the means. A nested summary would weigh that patient unlike the means."""
+    tables = [draw_frequent_visitor(dialysis), draw_clinic(1), draw_clinic(2)]
+    plan = plan_clinics(tables, tmp_path, f"min_count=3{formula}", algorithm="mixed-model")
+    summarised_rows = plan.node(0).algorithm.session.compute_first_summaries(0)[0].rows
+    assert 2 * 12 < len(tables[0]) - summarised_rows < 50

@@ -56,3 +56,12 @@ def test_no_column_of_any_small_table_stays_rare(seed):
     assert not find_rare_columns(np.hstack((blended.x, targets))[blended.cells < 0], groups[blended.cells < 0], 3).any()
     for cell in range(blended.cells.max() + 1):
         assert len({*groups[blended.cells == cell]}) >= 3
+
+
+def test_no_row_of_a_site_with_more_indicators_than_rows_lies_in_the_span_of_its_sums():
+    """Otherwise a search for vectors of 0 and 1 in that span gives each row, with its other columns."""
+    rng = np.random.default_rng(0)
+    x = np.column_stack([rng.normal(size=12), *(rng.permutation(12) < 6 for _ in range(20))])
+    blended = blend_exposed_rows(x, rng.normal(size=(12, 1)), 3, rng).x
+    assert np.abs(x - x @ np.linalg.pinv(blended) @ blended).max(axis=1).min() > 0.1
+    assert blended.mean(axis=0) == pytest.approx(x.mean(axis=0))
