@@ -3,13 +3,20 @@
 Theory of operation
 -------------------
 Two messages of an online method differ by a weighted sum of the rows that it has learnt in between. So the model that a
-site sends learns only whole blocks. The weights are the residuals, and three things would still show a row:
+site sends learns only whole blocks. The weights are the residuals, and four things would still show a row:
 
 * One residual can outweigh the others. Among 9 normal residuals, one has over 90 % of the squares in 1 of 3,000 blocks,
   and among 3 in 1 of 7. So a block has three times the minimum count of units.
 * A rare class or count has the largest residual by far. Such a row waits until enough rows of its kind have come.
+* With many classes, a message has a sum for each, and these sums span the rows of a small block. So a block has the
+  minimum count of units for each class.
 * In a column with few values, such as 0 and 1, the sum is that of a subset of the weights. With more such columns than
   rows, the subsets can be found. So a block has more units than such columns.
+
+The size of a block cannot rule out that one row outweighs the others. A good classifier gets most rows right, and with
+the hinge loss these rows have no weight at all. So a site with a linear model also measures each row's gradient, and
+repeats its last message until no unit dominates the rows that it has learnt since. A gross outlier would hold
+the message back for ever, so the sender skips it.
 """
 
 from __future__ import annotations
@@ -19,11 +26,13 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.types import Mask, Mat
-from dmtl.disclosure.exposure import Groups, count_all_units, find_rare_cells
+from dmtl.core.types import Mask, Mat, Vec
+from dmtl.disclosure.exposure import Groups, count_all_units, find_rare_cells, is_dominated, number_units
 
 BLOCK_FACTOR = 3
 """A block has at least this multiple of the minimum count of units."""
+_OUTLIER_FACTOR = 10
+"""A smaller outlier is covered by 25 rows of the size with which it is compared, and so delays a message but little."""
 _CHECK_GROWTH = 50
 """Waiting rows are examined again when their number has grown by one in so many, which bounds the total time."""
 
@@ -39,15 +48,61 @@ class Blocks(NamedTuple):
     """(b,) The round that completes each block."""
 
 
-def find_block(x: Any, targets: Mat, groups: Groups, min_count: int) -> tuple[Mask, int]:
+class Release(NamedTuple):
+    """The message of a stream, and the rows that its sender has learnt since that message."""
+
+    message: NDArray[Any]
+    held_sizes: Vec
+    """(m,) The norm of the gradient of each of these rows."""
+
+    def update(self, message: NDArray[Any], new_sizes: Vec, groups: Groups, min_count: int) -> Release:
+        """Return the release after a block, which has the new ``message`` unless one unit would dominate its change.
+
+        ``new_sizes`` belong to the rows of the block, and ``groups`` to all rows up to its end.
+        """
+        sizes = np.append(self.held_sizes, new_sizes)
+        units = number_units(None if groups is None else groups[len(groups) - len(sizes) :], len(sizes))
+        if is_dominated(np.bincount(units, sizes), min_count):
+            return Release(self.message, sizes)
+        return Release(message, np.zeros(0))
+
+
+def find_outliers(task: Any, model: Vec, groups: Groups, min_count: int) -> Mask:
+    """Return the rows (m,) of a block whose units have far larger gradients than all but ``min_count`` - 1 units.
+
+    ``task`` is a linear task on the block. A classifier must learn from its few mistakes, so except for least squares
+    each row counts at least as much as for an untrained model.
+    """
+    sizes = task.measure_row_gradients(model)
+    if not getattr(task, "has_noise", False):
+        sizes = np.maximum(sizes, task.measure_row_gradients(np.zeros_like(model)))
+    units = number_units(groups, len(sizes))
+    unit_sizes = np.bincount(units, sizes)
+    limit = _OUTLIER_FACTOR * np.sort(unit_sizes)[-min_count:][0]
+    is_outlier: Mask = (unit_sizes[units] > limit) & (limit > 0)
+    return is_outlier
+
+
+def find_block(x: Any, targets: Mat, groups: Groups, min_count: int, is_new: Mask | None = None) -> tuple[Mask, int]:
     """Return the waiting rows (m,) that would form a block, and the number of units that it still lacks, or 0.
 
-    ``x`` (m, p) is dense or sparse, and ``targets`` (m, c) are the target or the indicators of the classes.
+    ``x`` (m, p) is dense or sparse, and ``targets`` (m, c) are the target or the indicators of the classes. A caller
+    that cannot blend its rows beforehand marks the columns ``is_new`` (p,), which were 0 in all earlier blocks. The
+    first rows with a value there wait for each other, since the sign of that coefficient would show their target.
     """
     is_ready = np.asarray(~find_rare_cells(targets, groups, min_count).any(axis=1))
+    if is_new is not None and is_new.any():
+        columns = np.hstack((targets, x[:, is_new] != 0))
+        while True:
+            ready_groups = None if groups is None else groups[is_ready]
+            is_rare = find_rare_cells(columns[is_ready], ready_groups, min_count).any(axis=1)
+            if not is_rare.any():
+                break
+            is_ready[is_ready] = ~is_rare
     unit_count = count_all_units(None if groups is None else groups[is_ready], int(is_ready.sum()))
-    if unit_count < BLOCK_FACTOR * min_count:
-        return is_ready, max(BLOCK_FACTOR * min_count - count_all_units(groups, len(targets)), 1)
+    min_units = max(BLOCK_FACTOR, targets.shape[1]) * min_count
+    if unit_count < min_units:
+        return is_ready, max(min_units - count_all_units(groups, len(targets)), 1)
     return is_ready, max(_count_discrete_columns(x[is_ready], unit_count) + 1 - unit_count, 0)
 
 

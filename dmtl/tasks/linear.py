@@ -126,6 +126,12 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         gradient: Vec = (part.x.T @ self._differentiate_loss(part, w)).ravel() / len(part.y) + self._l2 * w
         return gradient
 
+    def measure_row_gradients(self, w: Vec) -> Vec:
+        """Return the Euclidean norm (m,) of the gradient of each training row's loss, without the ridge."""
+        slopes = self._differentiate_loss(self.parts.train, w).reshape(self.training_rows, -1)
+        norms: Vec = compute_row_norms(self.parts.train.x, 2) * np.linalg.norm(slopes, axis=1)
+        return norms
+
     def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
         """Return the full-batch gradient (d,), with each row's gradient clipped to the 1- or 2-norm ``clip``."""
         x, slopes = self.parts.train.x, self._differentiate_loss(self.parts.train, w).reshape(self.training_rows, -1)

@@ -1,12 +1,13 @@
 """Under a minimum count, the messages of a stream depend only on whole blocks of rows."""
 
 import numpy as np
+import pandas as pd
 import pytest
 from scipy import sparse
 
 import dmtl
 from dmtl.core.node import Node
-from dmtl.disclosure.stream_blocks import divide_into_blocks
+from dmtl.disclosure.stream_blocks import Release, divide_into_blocks
 from dmtl.peer._learner import _SharedModel
 from dmtl.planner.common.saved_models import read_models
 from tests.planner.test_rebuilt_rows import draw_site
@@ -120,7 +121,7 @@ def test_a_learner_sends_whole_blocks_and_opens_an_earlier_state(monkeypatch):
     learner = dmtl.spawn(learn, 2)[0]
     assert np.flatnonzero(np.diff(sent[0], axis=0).any(axis=1)).tolist() == [8, 17, 26, 35]
     assert count_shown_rows(sent[0], draw_site(40, 0, 12).drop(columns="y").to_numpy()) == 0
-    learner.load_state_dict({key: value for key, value in learner.state_dict().items() if key[0] not in "34"})
+    learner.load_state_dict({key: value for key, value in learner.state_dict().items() if key[0] not in "345"})
     assert np.array_equal(learner._sender.alone, learner._state.alone)
 
 
@@ -145,3 +146,94 @@ def test_a_block_counts_groups_and_takes_whole_rounds():
     x, y = np.random.default_rng(0).normal(size=(2, 100, 1))
     blocks = divide_into_blocks(x, y, np.arange(100) // 4, 3, 5)
     assert (blocks.ends.tolist(), blocks.rounds.tolist()) == ([35, 65, 100], [6, 12, 19])
+
+
+def draw_two_clouds(seed, rows=300):
+    """The classes are so far apart that a good model leaves about one row of a block within the margin."""
+    table = draw_site(rows, seed, features=20)
+    return table.assign(y=np.arange(rows) % 2, x1=table.x1 + 4 * (np.arange(rows) % 2) - 2)
+
+
+def test_the_only_row_of_a_block_with_a_hinge_loss_is_not_sent(tmp_path, messages):
+    for site in range(3):
+        draw_two_clouds(site).to_csv(tmp_path / f"{site}.csv", index=False)
+    data = f"{tmp_path},target=y,min_count=3"
+    dmtl.simulate("complete", data=data, stream=1, test=0.0, standardise="none", loss="hinge")
+    assert count_shown_rows(messages, draw_two_clouds(0).drop(columns="y").to_numpy()) == 0
+    assert np.diff(messages, axis=0).any(axis=1).sum() > 10
+
+
+def test_a_row_with_a_large_residual_holds_the_message_back_also_after_resuming(tmp_path, messages):
+    settings = write_sites(tmp_path / "sites", rows=54) | {"targets": "none"}
+    table = pd.read_csv(tmp_path / "sites" / "0.csv")
+    table.assign(y=table.y + 14 * (table.index == 26)).to_csv(tmp_path / "sites" / "0.csv", index=False)
+    dmtl.simulate("complete", **settings, rounds=54, out=tmp_path / "whole")
+    changes = np.flatnonzero(np.diff(messages, axis=0).any(axis=1)).tolist()
+    assert changes[:2] == [8, 17]
+    assert 26 not in changes
+    dmtl.simulate("complete", **settings, rounds=30, out=tmp_path / "resumed")
+    assert command("run", f"--resume={tmp_path / 'resumed'}", "--rounds=54").code == 0
+    first, second = (read_models(tmp_path / name)["0"] for name in ("whole", "resumed"))
+    assert np.array_equal(first.sent_model, second.sent_model)
+
+
+def test_a_target_far_from_zero_holds_no_message_back(tmp_path, messages):
+    settings = write_sites(tmp_path) | {"targets": "none"}
+    pd.read_csv(tmp_path / "0.csv").eval("y = y + 100").to_csv(tmp_path / "0.csv", index=False)
+    dmtl.simulate("complete", **settings)
+    assert messages[9].any()
+
+
+def test_a_gross_outlier_reaches_no_message_and_holds_none_back(tmp_path, messages):
+    for target in (200.0, -300.0):
+        settings = write_sites(tmp_path / str(target), rows=27, last_target=target) | {"targets": "none"}
+        dmtl.simulate("complete", **settings, rounds=28)
+    assert np.array_equal(messages[:28], messages[28:])
+    assert not np.array_equal(messages[26], messages[27])
+
+
+@pytest.mark.parametrize(("target", "changes"), [(9.0, [7]), (999.0, [7, 16])])
+def test_a_learner_waits_after_a_large_residual_and_skips_an_outlier(target, changes):
+    def learn():
+        table = draw_site(18, 0, 12)
+        table.loc[17, "y"] = target
+        with dmtl.join(topology="complete") as peer:
+            learner = peer.learner(12)
+            sent = [learner.partial_fit([x], [y])._shared.view.model() for y, *x in table.to_numpy()]
+            learner.load_state_dict(learner.state_dict())
+            return [*sent, learner._shared.view.model()]
+
+    assert np.flatnonzero(np.diff(dmtl.spawn(learn, 2)[0], axis=0).any(axis=1)).tolist() == changes
+
+
+def test_the_rows_of_one_patient_are_no_cover_for_each_other():
+    release = Release(np.zeros(1), np.ones(2))
+    sizes = np.array([1.0, 1.0, 0.0, 0.0, 0.0])
+    assert release.update(np.ones(1), sizes, None, 3).message == 1
+    assert release.update(np.ones(1), sizes, np.array([9, 0, 0, 0, 0, 1, 2, 3]), 3).message == 0
+
+
+def test_a_block_has_three_rows_for_each_class():
+    labels = np.arange(90) // 3 % 10
+    blocks = divide_into_blocks(np.random.default_rng(0).normal(size=(90, 2)), np.eye(10)[labels], None, 3, 1)
+    assert blocks.ends.tolist() == [30, 60, 90]
+
+
+@pytest.mark.parametrize("min_count", [1, 3])
+def test_a_network_with_a_private_head_learns_numbers_on_a_stream(min_count, tmp_path):
+    for site in range(3):
+        draw_site(100, site, features=40).eval("y = x1").to_csv(tmp_path / f"{site}.csv", index=False)
+    data = f"{tmp_path},target=y,min_count={min_count}"
+    result = dmtl.simulate("complete", data=data, stream=1, loss="mlp", private="head")
+    assert result.summary().test_rmse.max() < 1.5
+
+
+@pytest.mark.parametrize(("marked_rows", "is_sent"), [([4], False), ([4, 20], False), ([4, 20, 30], True)])
+def test_a_learner_sends_no_coefficient_of_fewer_than_three_rows(marked_rows, is_sent):
+    table = draw_site(60).assign(rare=1 * np.isin(np.arange(60), marked_rows))
+    with dmtl.join() as peer:
+        learner = peer.learner(4)
+        sent = np.array([learner.partial_fit([x], [y])._shared.view.model() for y, *x in table.to_numpy()])
+    assert sent[29].any()
+    assert not sent[:30, 3].any()
+    assert sent[:, 3].any() == is_sent

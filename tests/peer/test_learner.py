@@ -45,6 +45,7 @@ def learn(lengths, classes=0, **settings):
 def test_sensors_of_different_lengths_have_the_errors_of_a_streamed_run(classes, settings, monkeypatch):
     """The run has no minimum count, so here each row is a block."""
     monkeypatch.setattr("dmtl.peer._learner.find_block", lambda x, *_: (np.ones(len(x), np.bool_), 0))
+    monkeypatch.setattr("dmtl.disclosure.stream_blocks.is_dominated", lambda *_: False)
     lengths = [12, 4, 9, 12, 12]
     tasks = [build_task(*draw_rows(rank, rows, classes), classes) for rank, rows in enumerate(lengths)]
     plan = dmtl.plan(dmtl.load({"algorithm": "auto", "stream": 1, "topology": "complete"} | settings), tasks=tasks)
@@ -186,7 +187,7 @@ def test_a_skipped_row_stops_no_other_learner_and_no_later_average(topology):
     def train():
         with dmtl.join(topology=topology) as peer:
             learners = {sign: peer.learner(3) for sign in (1, -1)}
-            for row, (x, y) in enumerate(zip(*draw_rows(peer.rank, 20), strict=True)):
+            for row, (x, y) in enumerate(zip(*draw_rows(peer.rank, 40), strict=True)):
                 for sign, learner in learners.items():
                     if sign < 0 or row >= peer.rank:
                         learner.partial_fit([x], [sign * y])

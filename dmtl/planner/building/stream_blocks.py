@@ -19,6 +19,7 @@ from dmtl.inputs.advice import advise
 from dmtl.network.topology import Topology
 from dmtl.planner.building.rank_tasks import RankTasks
 from dmtl.planner.checks.payload import find_payload
+from dmtl.tasks.linear import LinearTask
 
 _EXACT_NEEDS = Needs.FRESH | Needs.STATIC | Needs.DOUBLY_STOCHASTIC
 """The needs of methods that keep a sum over all ranks, which a second copy of the method would break."""
@@ -47,7 +48,7 @@ def send_whole_blocks(method: Streamed, rank: int, tasks: RankTasks, topology: T
     groups = None if data.stated_groups is None else np.resize(data.stated_groups, len(data.y))
     blocks = divide_into_blocks(data.x, code_targets(data.y, data.classes), groups, min_count, config.stream)
     if not len(blocks.order):
-        return BlockedStream(method.inner, method.rows, blocks, None)
+        return BlockedStream(method.inner, method.rows, blocks, None, None, min_count, False)
 
     def reorder(values: RowValues | None) -> RowValues | None:
         return values and values._replace(train=values.train[blocks.order])
@@ -63,4 +64,6 @@ def send_whole_blocks(method: Streamed, rank: int, tasks: RankTasks, topology: T
         groups=None,
         split_groups=None,
     )
-    return BlockedStream(method.inner, method.rows, blocks, tasks.settings.build(sender_data))
+    task = tasks.settings.build(sender_data)
+    groups = None if groups is None else groups[blocks.order]
+    return BlockedStream(method.inner, method.rows, blocks, task, groups, min_count, isinstance(task, LinearTask))
