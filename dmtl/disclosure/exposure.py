@@ -56,7 +56,7 @@ def count_units_by_code(codes: NDArray[np.int64], groups: Groups, code_count: in
     return np.bincount(codes, minlength=code_count)
 
 
-def is_dominated(sizes: Vec, min_count: int) -> bool:
+def is_dominated(sizes: NDArray[Any], min_count: int) -> bool:
     """Return whether a sum of independent terms with these ``sizes``, one for each unit, is close to its largest term.
 
     The ``min_count`` - 1 largest terms do not count as cover, as in the p % rule for tables of magnitudes.

@@ -181,7 +181,7 @@ class SummedRows:
         gaps = np.abs(sizes - np.median(sizes))
         if not (gaps.any() and is_dominated(np.hypot(gaps, sizes * WEIGHT_BLUR / np.sqrt(3)), self.min_count)):
             return np.zeros_like(rows)
-        return rows & (self.groups == labels[gaps.argmax()])
+        return np.asarray(rows & (self.groups == labels[gaps.argmax()]))
 
     def _get_groups(self, rows: Mask) -> Groups:
         return None if self.groups is None else self.groups[rows]

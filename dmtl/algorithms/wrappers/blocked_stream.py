@@ -129,9 +129,9 @@ class BlockedStream(Streamed):
         """Send the last message that the sender has released, or zeros before the first."""
         return tuple(state.release.message)
 
-    def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
+    def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
         """Let the sender learn the blocks that this round completes, and the other copy the rows of this round."""
-        is_placeholder = ~inbox.messages.any(axis=(1, 2))
+        is_placeholder: Any = ~inbox.messages.any(axis=(1, 2))
         mix.reject(is_placeholder)
         inbox = inbox._replace(age=np.where(is_placeholder, -1, inbox.age))
         own_vectors = self._compose(state.inner, view)
