@@ -175,7 +175,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     dtype : {"auto", "float64", "float32"}, default="auto"
         The precision of models and messages. "auto" becomes float32 for a neural network, and otherwise float64.
     ranks : int, default=0
-        The number of ranks. With 0, it is the size of the MPI job or the number of tasks.
+        The number of ranks. With 0, it is the size of the MPI job or the number of tasks. If the data have more tasks
+        and ``tasks`` is empty, the run takes the first ones.
     link : str, optional
         Simulated delay and loss of messages, such as ``"delay=0.05,jitter=0.02,drop=0.01,age=20"``.
     splits : tuple of str, optional

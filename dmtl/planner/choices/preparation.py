@@ -144,7 +144,8 @@ def prepare_data_and_network(
 def _take_first_tasks(log: DecisionLog, task_count: int) -> DecisionLog:
     """Return the log of a run that has only as many of the data's tasks as the user has asked for ranks."""
     ranks = log.config.ranks
-    reason = f"the data have {task_count} tasks, and the run takes the first {ranks}, one for each rank."
+    taken = f"the first {ranks}, one for each rank" if ranks > 1 else "only the first"
+    reason = f"the data have {task_count} tasks, and the run takes {taken}."
     return log.decide("tasks", f"0-{ranks - 1}", reason, Notice.LOG)
 
 
