@@ -125,6 +125,12 @@ class MLPTask(NetworkTask):
         scores = self._compute_scores(self.parts.train, w)
         return loss, float(np.mean(scores.argmax(axis=1) != self.parts.train.y.argmax(axis=1)))
 
+    def expect_mistakes(self, w: Vec) -> Vec:
+        """Return for each class the sum, over its training rows, of the predicted probability of a wrong class."""
+        rows = self.parts.train
+        mistakes: Vec = (rows.y * (1 - self._predict(rows, w))).sum(axis=0)
+        return mistakes
+
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the predictions of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
         prediction, y = self._average_predictions(self.parts.train, models, shares), self.parts.train.y

@@ -90,19 +90,13 @@ class Support:
             difference *= removed_length / length
         _, error = self._task.surprise(model)
         class_sizes = self._task.parts.train.y.sum(axis=0)
-        max_mistakes = self._expect_mistakes(model) + _MAX_CLASS_ERROR_RISE * class_sizes + 1
+        max_mistakes = self._task.expect_mistakes(model) + _MAX_CLASS_ERROR_RISE * class_sizes + 1
         for factor in _THRESHOLD_FACTORS:
             refilled_model = self._remove(model, difference, factor * _THRESHOLD)
-            keeps_classes = (self._expect_mistakes(refilled_model) <= max_mistakes).all()
+            keeps_classes = (self._task.expect_mistakes(refilled_model) <= max_mistakes).all()
             if keeps_classes and self._task.surprise(refilled_model)[1] <= error + _MAX_ERROR_RISE:
                 return refilled_model
         return model
-
-    def _expect_mistakes(self, model: Vec) -> Vec:
-        """Return for each class the sum, over its training rows, of the predicted probability of a wrong class."""
-        rows = self._task.parts.train
-        mistakes: Vec = (rows.y * (1 - self._task._predict(rows, model))).sum(axis=0)
-        return mistakes
 
     def _remove(self, model: Vec, weights: Vec, threshold: float) -> Vec:
         """Return a model less the unsupported part of ``weights``. The mean row keeps its activations."""
