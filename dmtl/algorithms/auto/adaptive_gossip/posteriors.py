@@ -55,6 +55,10 @@ Classification tries only these multiples of the voted variances, because each n
 """
 _ALONE_VARIANCES = np.geomspace(0.1, 300, 6)
 """The prior variances among which a classification task chooses its ridge when it learns alone."""
+_MAX_EVIDENCE_DROP = 6.0
+"""No larger one is tried once the log evidence has fallen this far below its maximum."""
+_EVIDENCE_TOLERANCE = 0.02
+"""The tolerance of the search for a ridge of which only the evidence is needed."""
 _LARGEST_CLASS_VARIANCE = 1000.0
 _STRETCH_VARIANCE = 0.03
 """The prior variance of the factor, near 1, by which a classification task multiplies the centre's slopes."""
@@ -277,17 +281,19 @@ class _OfClasses(OwnPosterior):
 
     def _compute_ridge_evidence(self) -> float:
         rows = self._class_rows
-        deviations = np.array([self._list_deviations(variance, LEVEL_VAR) for variance in _ALONE_VARIANCES])
-        precisions = deviations[:, None] ** -2
-        start = np.zeros((len(rows.labels), deviations.shape[1]))
-        modes = rows.find_modes(start, rows.assess(np.zeros_like(rows.labels)), precisions)
-        log_evidence = [
-            rows.decompose_hessian(probabilities, deviations[index]).compute_log_evidence(cost, precisions[[index]])
-            for index, (probabilities, cost) in enumerate(
-                zip(rows.assess(rows.score(modes.points)).probabilities, modes.costs, strict=True)
-            )
-        ]
-        return float(np.logaddexp.reduce(log_evidence, axis=None)) - log(len(log_evidence))
+        point = np.zeros((len(rows.labels), len(self._axes) + 1))
+        fit = rows.assess(np.zeros_like(rows.labels))
+        log_evidence = np.full(len(_ALONE_VARIANCES), -np.inf)
+        for index, variance in enumerate(_ALONE_VARIANCES):
+            deviations = self._list_deviations(variance, LEVEL_VAR)
+            precisions = deviations[None, None] ** -2
+            (point,), costs = rows.find_modes(point, fit, precisions, tolerance=_EVIDENCE_TOLERANCE)
+            fit = rows.assess(rows.score(point))
+            hessian = rows.decompose_hessian(fit.probabilities, deviations)
+            (log_evidence[index],) = hessian.compute_log_evidence(costs, precisions)
+            if log_evidence[index] < log_evidence.max() - _MAX_EVIDENCE_DROP:
+                break
+        return float(np.logaddexp.reduce(log_evidence)) - log(len(log_evidence))
 
     def _to_point(self, model: Vec) -> Mat:
         """Return the coordinates and the level (c, r + 1) of a ``model`` (d,)."""

@@ -61,6 +61,8 @@ class Rows(NamedTuple):
     least_noise_var: float
     repeats: float
     """The rows per independent observation of the target. A feature that only identifies groups fits all their rows."""
+    inverted_kernel: list[tuple[Mat, float]]
+    """A cache for the result of ``invert_ridge_kernel``, which is empty at first."""
 
     @property
     def squares(self) -> float:
@@ -136,6 +138,11 @@ class Rows(NamedTuple):
 
     def invert_ridge_kernel(self) -> tuple[Mat, float]:
         """Return (X damping X' + ridge)^-1 (n, n), and the share of a random model's variance that it recovers."""
+        if not self.inverted_kernel:
+            self.inverted_kernel.append(self._compute_ridge_inverse())
+        return self.inverted_kernel[0]
+
+    def _compute_ridge_inverse(self) -> tuple[Mat, float]:
         kernel = self._compute_kernel(self.x * np.sqrt(self.damping))
         row_squares = self.power @ self.damping
         ridge = RELATIVE_RIDGE * row_squares
@@ -161,7 +168,8 @@ class Rows(NamedTuple):
         ``relevance``. So a feature's own relevance does not raise its z-score.
         """
         prior_variances = self.damping * relevance
-        inverse = self._replace(damping=prior_variances).invert_ridge_kernel()[0]
+        rows = self._replace(damping=prior_variances, inverted_kernel=[]) if np.any(relevance != 1) else self
+        inverse = rows.invert_ridge_kernel()[0]
         variances = np.ones(len(self.power))
         varying_columns = np.flatnonzero(self.power)
         for start in range(0, len(varying_columns), _CHUNK_COLUMNS):
@@ -249,6 +257,7 @@ def build_least_squares_rows(task: Likelihood, local_model: Vec) -> Rows:
         has_intercept,
         min_noise_var,
         observations.repeats,
+        list[tuple[Mat, float]](),
     )
     if len(y) <= len(squares):
         if not is_sparse(x):
