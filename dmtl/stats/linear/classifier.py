@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from numpy.typing import DTypeLike
 
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE
 from dmtl.stats.linear.spectrum import Spectrum
 
@@ -104,7 +104,7 @@ class ClassRows:
     Searches are fastest if the coordinates lie on the rows' principal axes. Scores have the coordinates' precision.
     """
 
-    def __init__(self, coordinates: Any, labels: Mat, weights: Vec) -> None:
+    def __init__(self, coordinates: Any, labels: Mask | Mat, weights: Vec) -> None:
         self.coordinates = coordinates
         self.weights = weights
         self._row_weights = weights.astype(coordinates.dtype)
@@ -230,7 +230,7 @@ class ClassRows:
             if not is_open.any():
                 break
             if not is_open.all():
-                arrays = indices, points, scores, probabilities, costs, precisions
+                arrays: tuple[Any, ...] = indices, points, scores, probabilities, costs, precisions
                 indices, points, scores, probabilities, costs, precisions = (array[is_open] for array in arrays)
                 directions, last_gradients, last_squares = (a[is_open] for a in (directions, gradients, last_squares))
         return modes
@@ -254,7 +254,7 @@ def _multiply(first: Block, second: Block) -> Vec:
 class _SparseClassRows(ClassRows):
     """Rows whose coordinates are the sparse ``coordinates`` (k, m) minus a ``centre`` (k,)."""
 
-    def __init__(self, coordinates: Any, centre: Vec, labels: Mat, weights: Vec) -> None:
+    def __init__(self, coordinates: Any, centre: Vec, labels: Mask | Mat, weights: Vec) -> None:
         super().__init__(coordinates, labels, weights)
         self._centre = centre
 

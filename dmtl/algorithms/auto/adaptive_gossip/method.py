@@ -274,7 +274,7 @@ def _check_likeness(state: State, messages: Block, is_valid: Mask, task: Task) -
     return are_neighbours_unlike(task, messages[is_valid, 0])
 
 
-def _lengthen_period(period: int, updates: int) -> int:
+def _lengthen_period(period: float, updates: int) -> float:
     """Return the updates between two posteriors, which are at least ``period``, and more as the steps shorten.
 
     Until the proposals have followed a mode, the centre has not moved enough for a new one.

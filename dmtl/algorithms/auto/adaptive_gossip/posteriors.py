@@ -277,7 +277,8 @@ class _OfClasses(OwnPosterior):
 
     def _list_deviations(self, slope_variance: float, level_variance: float) -> Vec:
         """Return the prior standard deviations (r + 1,) of the coordinates and of the level."""
-        return np.sqrt(np.append(np.full(len(self._axes), slope_variance / max(self._features, 1)), level_variance))
+        slope_variances = np.full(len(self._axes), slope_variance / max(self._features, 1))
+        return cast(Vec, np.sqrt(np.append(slope_variances, level_variance)))
 
     def _compute_ridge_evidence(self) -> float:
         rows = self._class_rows

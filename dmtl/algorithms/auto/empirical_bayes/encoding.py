@@ -187,4 +187,4 @@ def _make_layout(encoding: FoldEncoding, dtype: np.dtype[Any]) -> np.dtype[Any]:
 def _to_bfloat16(values: Block, carry: int) -> NDArray[np.uint32]:
     """Return the bfloat16 bits of ``values``, NaN as infinity. The ``carry`` 0 rounds towards 0, and 0xFFFF away."""
     bits: NDArray[np.uint32] = np.fmin(values, np.inf).astype(np.float32).view(np.uint32)
-    return (bits + np.uint32(carry)) >> 16
+    return (bits + np.uint32(carry)) >> np.uint32(16)
