@@ -23,7 +23,7 @@ from dmtl.mpi.world import find_simulator_transport, is_rank
 from dmtl.network.generators.common import name_nodes
 from dmtl.planner.checked_run import warn_of_short_step
 from dmtl.planner.checks.screen_checks import BEYOND_GUARANTEE
-from dmtl.planner.defence.safeguard import describe_defence, name_defence
+from dmtl.planner.defence.safeguard import name_defence
 from dmtl.planner.derived.cut_warnings import repeats_cut, warn_of_cuts
 from dmtl.planner.plan import Plan, plan_for_runner
 from dmtl.results.recorder import describe_weakness
@@ -39,7 +39,6 @@ from dmtl.runtime.progress import Plateau, TimeLeft, describe_last_steps
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
 from dmtl.settings.config import parse_config
-from dmtl.settings.families import format_method_name, name_graph
 from dmtl.settings.specs import find_builtin_method
 
 Settings = Callable[[], Mapping[str, Any]]
@@ -48,13 +47,6 @@ PROGRESS_SECONDS = 5.0
 """The time between two lines of progress in a batch log."""
 _MANY_ROUNDS = 1000
 """A run prints a notice if it plans more rounds than this and the user has not chosen their number."""
-
-
-def describe_method(plan: Plan) -> str:
-    """Return the first line that a run prints, which names its method, graph and screen."""
-    config = plan.config
-    graph = name_graph(config.topology)
-    return f"method {format_method_name(config.algorithm)}, graph {graph}, screen {describe_defence(plan)}"
 
 
 class Console(Observer):
@@ -77,21 +69,20 @@ class Console(Observer):
         self._must_announce_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
 
     def on_begin(self) -> None:
-        """Print the method, and the plan's notes and warnings.
+        """Print the ranks, the method, and the plan's notes and warnings.
 
         Only the first process prints, and not in quiet mode.
         """
         if self._quiet or not self._backend.first:
             return
-        from dmtl.results.verdict.advice import advise_on_neural_network  # Only one rank needs it.
+        from dmtl.results.verdict.advice import advise_on_neural_network  # Only one rank needs these.
+        from dmtl.results.verdict.opening import describe_method, describe_ranks, list_notes
 
         plan = self._plan
         config = plan.config
-        print_notice(describe_method(plan))
         weakness = "" if repeats_cut(plan, plan.weakness) else describe_weakness(plan)
-        for note in [*plan.notes, weakness]:
-            if text := get_brief(note) if plan.byzantine else note:
-                print_notice(add_nodes(text, self._nodes))
+        for text in filter(None, [describe_ranks(plan), describe_method(plan), *list_notes(plan), get_brief(weakness)]):
+            print_notice(add_nodes(text, self._nodes))
         if self._must_announce_length and not config.stop:
             print_notice(
                 f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer."

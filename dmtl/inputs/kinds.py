@@ -78,11 +78,12 @@ class Remedy(NamedTuple):
 
 
 class _Marked(str):
-    """A sentence that is tagged with its kind, and perhaps with its remedy and its brief form."""
+    """A sentence that is tagged with its kind, and perhaps with its remedy, its brief form or a reason."""
 
     kind: Kind
     remedy: Remedy | None = None
     brief: str | None = None
+    choice_reason: str = ""
 
 
 def tag_sentence(kind: Kind, sentence: str, remedy: Remedy | None = None) -> str:
@@ -112,6 +113,19 @@ def add_brief(note: str, brief: str) -> str:
 def add_reason(finding: str, reason: str) -> str:
     """Return a note with a finding and its reason, which an attacked run leaves to ``dmtl check``."""
     return add_brief(f"{finding}, because {reason}.", f"{finding}.")
+
+
+def describe_choice(method: str, reason: str) -> str:
+    """Return the note on the method that dmtl has chosen. It is tagged with the reason, which opens a run's output."""
+    tagged_note = _Marked(f"the chosen method is {method!r}, because {reason}.")
+    tagged_note.kind = Kind.OTHER
+    tagged_note.choice_reason = reason
+    return tagged_note
+
+
+def get_choice_reason(note: str) -> str:
+    """Return the reason in a note of ``describe_choice``, and an empty string for any other note."""
+    return note.choice_reason if isinstance(note, _Marked) else ""
 
 
 def get_brief(note: str) -> str:

@@ -29,7 +29,7 @@ from dmtl.core.task import Task, as_task
 from dmtl.core.types import Method
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.inputs.kinds import add_brief
+from dmtl.inputs.kinds import describe_choice
 from dmtl.inputs.text import add_nodes_to_error, join_first_items
 from dmtl.network.conditions import ANY_TIME
 from dmtl.network.generators.common import name_nodes
@@ -181,7 +181,7 @@ def _make_plan(
         raise
     if is_open:
         spec = run.config.algorithm
-        note = add_brief(f"the chosen method is {spec['name']!r}, because {reason}.", "")
+        note = describe_choice(spec["name"], reason)
         run = apply_decisions(run, get_decision_log(run).decide("algorithm", spec, note, Notice.LOG, revises=True))
 
     if Needs.CLIPPING in run.method.needs and run.config.algorithm.get("epsilon"):

@@ -11,6 +11,7 @@ from time import monotonic
 from typing import Any, Self
 
 from dmtl.core._activity import name_activity
+from dmtl.planner.common.termination import MAX_CONVERGED_CHANGE
 from dmtl.runtime._silence import break_silence, record_output
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import LastSteps, Observer
@@ -18,7 +19,7 @@ from dmtl.runtime.observers import LastSteps, Observer
 PROGRESS_DELAY = 1.0
 """The number of seconds after which the progress bar of a run appears."""
 _PLATEAU_TOLERANCE = 0.01
-"""An error has stopped moving if it stays within this share of its last value."""
+"""An error has reached a plateau if it stays within this share of its last value."""
 _MIN_PLATEAU_EVALUATIONS = 5
 _MIN_LOSS_CHANGE = 0.1
 """A run has hardly begun until its training loss has changed by this share of its first value."""
@@ -92,7 +93,7 @@ class Plateau:
         self._byzantine = byzantine
         self._errors: list[tuple[int, float]] = []
         self._subject = ""
-        self._losses: list[float] = []
+        self._losses: dict[int, float] = {}
 
     def update(self, evaluation: Evaluation) -> None:
         """Record the mean error of the honest ranks, by the first of ``_METRIC_LABELS`` with a finite value."""
@@ -104,7 +105,7 @@ class Plateau:
         }
         if len(honest_metrics) < self._honest_count:
             return
-        self._losses[1:] = [sum(metrics.get("loss", nan) for metrics in honest_metrics.values())]
+        self._losses[evaluation.round] = sum(metrics.get("loss", nan) for metrics in honest_metrics.values())
         for metric, label in _METRIC_LABELS.items():
             errors = {
                 rank: metrics[metric] for rank, metrics in honest_metrics.items() if isfinite(metrics.get(metric, nan))
@@ -116,14 +117,21 @@ class Plateau:
                 return
 
     def describe(self) -> str:
-        """Return a sentence if the error has stopped moving, and otherwise an empty string.
+        """Return a sentence if the error has reached a plateau, and otherwise an empty string.
 
         It must have stayed within 1 % of its last value for at least five evaluations and half of the rounds so far.
-        An error that is flat because the run has hardly begun does not count.
+        An error that is flat because the run has hardly begun does not count. Nor does it while the training loss
+        still changes, since a run that ended then would say that it has not converged.
         """
-        if not self._errors or abs(self._losses[-1] - self._losses[0]) < _MIN_LOSS_CHANGE * abs(self._losses[0]):
+        if not self._errors:
             return ""
         last_round, last_error = self._errors[-1]
+        first_loss, last_loss = self._losses[min(self._losses)], self._losses[last_round]
+        if abs(last_loss - first_loss) < _MIN_LOSS_CHANGE * abs(first_loss):
+            return ""
+        late_losses = (loss for round, loss in self._losses.items() if 3 * round >= 2 * last_round)
+        if any(abs(last_loss - loss) > MAX_CONVERGED_CHANGE * abs(loss) for loss in late_losses):
+            return ""
         plateau = [
             *takewhile(
                 lambda pair: abs(pair[1] - last_error) <= _PLATEAU_TOLERANCE * abs(last_error), reversed(self._errors)
@@ -133,7 +141,7 @@ class Plateau:
         if len(plateau) < _MIN_PLATEAU_EVALUATIONS or 2 * plateau_start > last_round:
             return ""
         return (
-            f"{self._subject} has stopped moving: within {100 * _PLATEAU_TOLERANCE:g} % of {last_error:.3g} "
+            f"{self._subject} has stayed within {100 * _PLATEAU_TOLERANCE:g} % of {last_error:.3g} "
             f"since round {plateau_start}."
         )
 

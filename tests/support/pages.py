@@ -54,7 +54,7 @@ _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _NUMBER = re.compile(r"(\d+(?:\.\d+)?(?:e[-+]?\d+)?)")
 _PICTURE = re.compile(r"\]\(((?:tutorials/)?images/[^)]+)\)")
 _PROGRESS = re.compile(
-    r"^dmtl: (round \d+( of \d+)?, loss .+|this run goes on .*|.* has stopped moving: .*|.* \(\d+ s\))\n", re.MULTILINE
+    r"^dmtl: (round \d+( of \d+)?, loss .+|this run goes on .*|.* has stayed within .*|.* \(\d+ s\))\n", re.MULTILINE
 )
 """lines that a log gets every few seconds, and a terminal never"""
 _TIME = re.compile(r" ?(s|ms|seconds|minutes)\b")

@@ -18,7 +18,7 @@ from dmtl.planner.screening.budget import bind_screened
 from dmtl.planner.stages.situation import RunFacts
 from dmtl.settings.config import Config
 
-_NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
+_NOTE = "each task's model is personalised at the end; --no-personalise turns that off."
 PERSONALISABLE_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 MAX_FEATURES = 4200
 """This admits an embedding of 4,096 features and some further columns. With many rows, time grows with its cube."""

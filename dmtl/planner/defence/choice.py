@@ -53,7 +53,7 @@ def decide_screen(
     if parts := choose_averaging_screen(log.config, method, facts):
         plan = complete_plan(log.set_without_record(screen=[*log.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
-        advice = "Here --screen auto chooses by measured errors."
+        advice = "This screen was chosen by measured errors."
     else:
         can_judge = facts.can_hold_out and Needs.CLIPPING not in method.needs  # Exact losses are not private.
         judging = Judging.SOUND if can_judge else Judging.IMPOSSIBLE
@@ -155,5 +155,5 @@ def _explain_choice(parts: list[Spec], guarantee: Guarantee) -> str:
     """Return the note that names the screen which ``auto`` has chosen, with its bound or its weakness."""
     name = format_screens(parts)
     if guarantee.bound:
-        return f"--screen auto chose {name}: {guarantee.bound}."
-    return f"--screen auto chose {name}, without a guarantee: {guarantee.weakness}."
+        return f"the chosen screen is {name}: {guarantee.bound}."
+    return f"the chosen screen is {name}, without a guarantee: {guarantee.weakness}."

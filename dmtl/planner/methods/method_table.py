@@ -141,13 +141,13 @@ ROWS = (
         "one task dealt out evenly without a stream, `--test-set common`, or `--private`",
         lambda run: run.is_common or run.has_private_layers,
         "diffusion",
-        "one common model, or common layers, are the aim",
+        "the aim is a common model or common layers",
     ),
     Row(
         "a neural network, or a loss of yours without a likelihood",
         lambda run: run.is_nonlinear,
         "auto",
-        "the loss has no likelihood",
+        "the model is a neural network or the loss is your own",
     ),
     Row(
         "a stream that `hedged-stream` takes",
@@ -180,10 +180,16 @@ ROWS = (
         "the tasks have the same rows",
     ),
     Row(
-        "over 400 parameters, except for classifiers of the same rows; or a small budget",
-        lambda run: run.can_learn_strength and (run.has_small_budget or (run.is_large and not run.seals_same_rows)),
+        "over 400 parameters, except for classifiers of the same rows",
+        lambda run: run.can_learn_strength and run.is_large and not run.seals_same_rows,
         "adaptive-gossip",
-        "'empirical-bayes' would send too much",
+        "the models are large",
+    ),
+    Row(
+        "a small budget",
+        lambda run: run.can_learn_strength and run.has_small_budget,
+        "adaptive-gossip",
+        "the budget of bytes is small",
     ),
     Row(
         "a loss with a likelihood, and none of these options, `--start-from` or a small budget",

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from statistics import fmean
 
-from dmtl.inputs.text import add_nodes
+from dmtl.inputs.text import add_nodes, escape_controls
 from dmtl.results.scores.baseline import (
     BEST_ALONE,
     advise_baseline,
@@ -18,10 +18,11 @@ from dmtl.results.scores.baseline import (
     suggest_fairer_baseline,
 )
 from dmtl.results.scores.defence_table import Defence
-from dmtl.results.scores.formatting import MANY_RUNS, format_number, join_names
+from dmtl.results.scores.formatting import MANY_RUNS, format_number, join_names, name_metric
 from dmtl.results.scores.metric import describe_rarity
 from dmtl.results.scores.reader import Run
 from dmtl.results.scores.summary import Online, RunReport, average_known
+from dmtl.results.storage.files import convert_or_default, parse_event, read_rank_logs
 from dmtl.results.verdict.harm import average_deciding_aucs
 from dmtl.results.verdict.verdict import list_influences
 
@@ -44,6 +45,25 @@ def describe_findings(summaries: Sequence[RunReport]) -> list[str]:
         for summary in summaries
     }
     return [f"{name}: {text}." for name, text in clauses.items() if text]
+
+
+def describe_personalising(run: Run, summary: RunReport) -> list[str]:
+    """Return a sentence with the errors of a run before its models were personalised, if they were."""
+    if summary.unpersonalised_error is None:
+        return []
+    text = f"the mean {name_metric(summary.metric)} was {format_number(summary.unpersonalised_error)}"
+    log_loss = average_known(rank.get_last("method_test_loss") for rank in run.scored)
+    if summary.classes and log_loss is not None:
+        text += f", and the log loss {format_number(log_loss)}"
+    return [f"{summary.name}: each rank personalised its model at the end; before that, {text}."]
+
+
+def describe_setup(run: Run, summary: RunReport) -> str:
+    """Return a text with the graph of a run, and a line for each choice that dmtl has made for it."""
+    log = read_rank_logs(run.folder).get(0)
+    stored = (parse_event(log.lines[0]) or {}).get("choices") if log and log.lines else None
+    choices = [escape_controls(text) for text in convert_or_default(stored, list[str], [])]
+    return "\n".join([f"{summary.name}: the graph is {summary.graph}.", *choices])
 
 
 def advise_on_baselines(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list[str]:
@@ -173,12 +193,11 @@ def _describe_gain_counts(summary: RunReport) -> str:
     kind = f"honest {noun}" if summary.byzantine else noun
     verb = "gains" if summary.improved == 1 else "gain"
     text = f"{summary.improved} of {len(outcomes)} {kind} {verb} over {summary.baseline}"
-    worse_labels = [
-        result.label for result in outcomes if result.gain is not None and not result.gain >= 0
-    ]  # A diverged rank has NaN.
-    if not worse_labels:
+    # A diverged rank has the gain NaN.
+    losers = [outcome for outcome in outcomes if outcome.gain is not None and not outcome.gain >= 0]
+    if not losers:
         return text
-    if len(worse_labels) > MAX_NAMED_RANKS or not summary.improved:
-        return f"{text}, and {len(worse_labels)} {'lose' if len(worse_labels) > 1 else 'loses'}"
-    names = [f"task {label}" if label.isdigit() else label for label in worse_labels]  # A number would read as a count.
+    if len(losers) > MAX_NAMED_RANKS or not summary.improved:
+        return f"{text}, and {len(losers)} {'lose' if len(losers) > 1 else 'loses'}"
+    names = [f"rank {loser.rank} (task {loser.label})" if loser.label.isdecimal() else loser.label for loser in losers]
     return f"{text}, but not {join_names(names)}"

@@ -150,6 +150,21 @@ def name_tasks(ranks: Sequence[int], labels: Mapping[int, str], max_names: int =
     return (f"task{plural} " if all(map(str.isdecimal, names)) else "") + join_first_items(names, max_names)
 
 
+def name_ranks(ranks: Sequence[int], labels: Mapping[int, str], max_names: int = 6) -> str:
+    """Return "west and east" or "ranks 4 and 6". At most ``max_names`` of them are listed.
+
+    Tasks whose names are numbers are called by their ranks, so that a text has one numbering: that of ``--byzantine``.
+    """
+    names = [labels.get(rank, "") for rank in ranks]
+    prefix = ""
+    if any(name.isdecimal() or name in ("", f"rank {rank}") for rank, name in zip(ranks, names, strict=True)):
+        names = [*map(str, ranks)]
+        prefix = "rank " if len(ranks) == 1 else "ranks "
+    if 1 < len(names) <= max_names:
+        return f"{prefix}{', '.join(names[:-1])} and {names[-1]}"
+    return prefix + join_first_items(names, max_names)
+
+
 def format_mean_weight(ranks: Sequence[RankWeight]) -> str:
     """Return the mean weight of the ranks that have a weight as text, or "-" if none has one."""
     weights = [entry.weight for entry in ranks if entry.weight is not None]

@@ -1,25 +1,28 @@
 """The closing lines of a run, on the command line and in Python: its errors and its notable events.
 
-The lines have a fixed order. Each is printed in full, and empty ones are left out. Scripts parse the lines "mean test
-..." and "learning alone: ...", so no other line may contain these words. An ordinary attacked run prints at most twelve
-lines and 120 words in all, so its guarantee and the evidence for its verdict are left to the report.
+The lines have a fixed order: the errors, the findings, a warning, and advice. Empty ones are left out. Scripts
+parse the lines "mean test ..." and "learning alone: ...", so no other line may contain these words. With the line on
+its folder a run has at most eight, so its guarantee and the evidence for its verdict are left to the report.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from pathlib import Path
 from statistics import fmean
 
 from dmtl.inputs.kinds import drop_remedy
-from dmtl.results.scores.defence_table import Defence, Influence, name_tasks
+from dmtl.results.scores.defence_table import Defence, Influence
 from dmtl.results.scores.formatting import format_number
 from dmtl.results.storage.files import read_settings
 from dmtl.results.verdict.advice import ATTACK_AS_CAUSE, SHORTER_STEPS, advise_on_growth, advise_on_neural_network
-from dmtl.results.verdict.defence import SLOW_TWIN, describe_isolated_ranks
+from dmtl.results.verdict.defence import describe_isolated_ranks
 from dmtl.results.verdict.ending import Ending
 from dmtl.results.verdict.harm import average_backdoor_rates, average_deciding_aucs, average_influences
 from dmtl.results.verdict.verdict import NO_MESSAGE_USED, list_influences
+
+_MAX_LINES = 7
+"""The largest number of closing lines before the one that names the folder."""
 
 
 def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, has_advised: bool = False) -> list[str]:
@@ -45,15 +48,34 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
     if defence and ending.online and twin_errors:
         twin = "with silent attackers" if defence.twin == "silent" else "without attack"
         ending = ending._replace(online=f"{ending.online}; {format_number(fmean(twin_errors))} {twin}")
-    texts = [
-        *ending.list_error_lines(_describe_twin_error(influences, defence)),
-        *(_describe_defence(defence) if defence else ()),
+    notes = [
+        ending.gains,
+        *((defence.outcome, *defence.caveats) if defence else ()),
+        ending.absent,
+        ending.disagreement,
         ending.following,
         isolation if defence or not ending.following else "",
-        f"warning: {warning}" if warning else "",
-        *advice,
     ]
-    return [text for text in texts if text]
+    remedies = [f"warning: {warning}" if warning else "", *advice]
+    twin_line = _describe_twin_error(influences, defence)
+    return _limit_lines(ending, twin_line, [*filter(None, notes)], [*filter(None, remedies)])
+
+
+def _limit_lines(ending: Ending, twin_line: str, notes: list[str], remedies: list[str]) -> list[str]:
+    """Return the errors, notes and remedies in at most ``_MAX_LINES`` lines.
+
+    If they are too many, notes share a line, and then remedies do. After that the log loss is left to the report.
+    """
+    errors = ending.list_error_lines(twin_line)
+    while len(errors) + len(notes) + len(remedies) > _MAX_LINES:
+        if len(notes) > 1:
+            notes = [*notes[:-2], f"{notes[-2].removesuffix('.')}; {notes[-1]}"]
+        elif len(remedies) > 1:
+            remedies = [" ".join(remedies)]
+        else:
+            errors = ending._replace(log_loss="").list_error_lines(twin_line)
+            break
+    return [*errors, *notes, *remedies]
 
 
 def _are_messages_innocent(defence: Defence) -> bool:
@@ -76,26 +98,8 @@ def _describe_twin_error(influences: Collection[Influence], defence: Defence | N
     mean = average_influences([influence.as_reported() for influence in influences])
     training_loss_text = f"mean training loss: {format_number(mean.error)}; " if mean.metric == "loss" else ""
     twin = "with the attackers silent" if defence.twin == "silent" else "without attack"
-    solver_text = f" ({SLOW_TWIN})" if SLOW_TWIN in defence.caveats else ""
     auc_text = f", with the AUC {format_number(aucs[1])}" if (aucs := average_deciding_aucs(influences)) else ""
     backdoor_text = (
         f"; success of the backdoor: {rates[1]:.1%}" if (rates := average_backdoor_rates(influences)) else ""
     )
-    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{auc_text}{backdoor_text}{solver_text}"
-
-
-def _describe_defence(defence: Defence) -> Iterator[str]:
-    """Yield the closing lines on an attack: the names of the attackers, the outcome and its caveats."""
-    labels = {entry.rank: entry.task for entry in defence.ranks}
-    if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
-        yield f"attacked by {_name_attackers(attackers, labels)}"
-    yield defence.outcome
-    yield from (caveat for caveat in defence.caveats if caveat != SLOW_TWIN)
-
-
-def _name_attackers(ranks: list[int], labels: dict[int, str]) -> str:
-    """Return the attackers' names. If some are numbers, which ``--byzantine`` would read as ranks, ranks come first."""
-    task_names = name_tasks(ranks, labels)
-    rank_names = name_tasks(ranks, {})
-    is_ambiguous = task_names != rank_names and any(labels[rank].isdecimal() for rank in ranks)
-    return f"{rank_names} ({task_names})" if is_ambiguous else task_names
+    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{auc_text}{backdoor_text}"

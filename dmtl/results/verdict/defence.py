@@ -31,7 +31,7 @@ from dmtl.planner.defence.safeguard import name_defence
 from dmtl.planner.screening.powerless import find_first_attack_round
 from dmtl.results.models.fit_record import read_fit_record
 from dmtl.results.models.summary import FitSummary
-from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
+from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_ranks
 from dmtl.results.scores.ranking import read_ranking, select_deciding_aucs
 from dmtl.results.storage.files import read_first_start, read_node_names, read_rank_logs, read_settings
 from dmtl.results.storage.resumed_loops import append_continuations
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from dmtl.planner.plan import Plan
 
 CUT_OFF_REASON = "cut off: it reaches the largest group only through Byzantine ranks"
-SLOW_TWIN = "the twin keeps a slower solver than an honest run takes"
+SLOW_TWIN = "the run without attack keeps a slower solver than an honest run takes"
 _USER_SOURCES = ("arrays", "file", "frame", "images", "samples", "tasks")
 """The data sources whose rows come from the user, besides those that are named by an import path."""
 _SUMMARY_METHOD = "mixed-model"
@@ -362,7 +362,7 @@ def _describe_isolation(logs: _Logs) -> str:
     isolated_ranks = sorted(rank for rank, used_sources in logs.used.items() if used_sources <= attackers)
     if not isolated_ranks:
         return ""
-    subject = name_tasks(isolated_ranks, {rank: escape_controls(start.label) for rank, start in logs.starts.items()}, 3)
+    subject = name_ranks(isolated_ranks, {rank: escape_controls(start.label) for rank, start in logs.starts.items()}, 3)
     if not logs.absent and len(isolated_ranks) == len(logs.starts) - len(attackers) > 1:
         subject = "all honest ranks" if attackers else "all ranks"
     if any(logs.used[rank] for rank in isolated_ranks):

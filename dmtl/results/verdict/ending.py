@@ -5,7 +5,7 @@ An evaluation is the 'round' event in which a rank logs its loss and metrics. Ev
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from math import inf, isfinite
 from pathlib import Path
 from shlex import quote
@@ -74,6 +74,12 @@ from dmtl.results.verdict.metrics import TEST_SETTINGS, describe_loss_rise, get_
 
 MAX_FOLDERS = 100
 """The largest number of sibling folders that are searched for a run in which each rank learns alone."""
+_GAINS = {
+    "test_error": ("misclassifies fewer rows", "misclassify fewer rows"),
+    AUC: ("has a higher AUC", "have a higher AUC"),
+    ONLINE_ERROR: ("has a lower online error", "have a lower online error"),
+}
+"""The words for a gain in a metric, of one rank and of several."""
 
 Losses = Mapping[int, Any]
 """Maps each honest rank to its training loss."""
@@ -87,6 +93,17 @@ class _Errors(NamedTuple):
 
     def __str__(self) -> str:
         return format_number(sum(self.values) / len(self.values))
+
+
+class _Comparison(NamedTuple):
+    """The comparison of a run with learning alone in one metric."""
+
+    line: str = ""
+    """The line with the mean values, which is empty if the metric does not apply."""
+    is_worse: bool = False
+    """Whether the mean is clearly worse than that of learning alone."""
+    finding: str = ""
+    """A clause on how many ranks do better than alone."""
 
 
 class Ending(NamedTuple):
@@ -107,7 +124,7 @@ class Ending(NamedTuple):
     advice: str = ""
     """The options that may help if the run has not converged or is worse than learning alone."""
     unpersonalised: str = ""
-    """The line with the error of the method's own models, in a run that has personalised them."""
+    """The line with the error of the method's own models before personalising, in a run that has no report."""
     may_be_isolated: bool = False
     """Whether a rank has rejected all messages of its last round, so that it may have learnt alone."""
     falling: str = ""
@@ -122,16 +139,19 @@ class Ending(NamedTuple):
     """The line with the online error of a stream, and that of learning alone."""
     disagreement: str = ""
     """A note that the ranks' models differ much, although the method is to learn one model."""
+    gains: str = ""
+    """A clause on how many ranks do better than alone, which also says if the run as a whole does worse."""
 
     def list_error_lines(self, twin: str = "") -> list[str]:
         """Return the lines with the errors of the run and of its baselines, such as that of the ``twin``."""
-        lines = self.online, self.error, self.unpersonalised, self.alone, twin, self.log_loss, self.auc, self.absent
-        return [*filter(None, (*lines, self.disagreement))]
+        lines = self.online, self.error, self.unpersonalised, self.alone, twin, self.log_loss, self.auc
+        return [*filter(None, lines)]
 
     def list_lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each paired with a flag that is true for a warning."""
         warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
-        results = [(text, False) for text in (*self.list_error_lines(), self.following, self.advice)]
+        notes = self.gains, self.absent, self.disagreement, self.following, self.advice
+        results = [(text, False) for text in (*self.list_error_lines(), *notes)]
         return [(text, is_warning) for text, is_warning in results + warnings if text]
 
 
@@ -174,10 +194,10 @@ def read_ending(
         {rank: event.get("loss") for rank, event in evaluations.items()}
         for evaluations in (first_evaluations, earlier_evaluations, last_evaluations)
     ]
-    auc_line, has_worse_auc = _compare_aucs(first_evaluations, last_evaluations)
-    alone_line, has_worse_error = _compare_with_alone(first_evaluations, last_evaluations, bool(auc_line))
-    online_line, has_worse_online_error = _compare_online_errors(config, first_evaluations, last_evaluations)
-    is_worse_than_alone = has_worse_online_error if online_line else has_worse_auc or has_worse_error
+    aucs = _compare_aucs(first_evaluations, last_evaluations)
+    errors = _compare_with_alone(first_evaluations, last_evaluations, bool(aucs.line))
+    online = _compare_online_errors(config, first_evaluations, last_evaluations)
+    is_worse_than_alone = online.is_worse if online.line else aucs.is_worse or errors.is_worse
     ending = Ending()
     if should_judge_losses:
         is_unbounded = has_active_attack(config) and has_recorded_weakness(folder)
@@ -208,7 +228,7 @@ def read_ending(
             # More rounds mend neither a missing split nor overfitting, but the models of 'ifca' may still need them.
             advice = advice if config["algorithm"]["name"] == "ifca" else advice.removeprefix(ending.falling).strip()
             advice = f"{finding} {advice}".strip()
-    baseline_folders = [] if alone_line else _find_baselines(folder, config)
+    baseline_folders = [] if errors.line else _find_baselines(folder, config)
     error_line, is_worse_than_baseline = _describe_mean_error(
         _collect_errors(last_evaluations), baseline_folders, config, ranks, byzantine, unfinished_ranks
     )
@@ -233,13 +253,13 @@ def read_ending(
         error=error_line,
         absent=_describe_left_out(absent_ranks if error_line or should_judge_losses else [], unended_ranks),
         sites=tuple(filter(None, [*site_sentences, majority_warning, limit_warning, order_warning])),
-        alone=alone_line,
+        alone=errors.line,
         following=following_clause,
         advice=advice,
-        unpersonalised=_describe_unpersonalised(last_evaluations),
         log_loss=_describe_log_loss(config, first_evaluations, last_evaluations),
-        auc=auc_line,
-        online=online_line,
+        auc=aucs.line,
+        online=online.line,
+        gains=_describe_gains(online, aucs, errors),
         disagreement=advise_on_disagreement(config, read_final_models(folder, ranks)) if is_complete else "",
         may_be_isolated=any(map(_has_rejected_all, last_evaluations.values())),
     )
@@ -250,7 +270,7 @@ def describe_errors(
 ) -> list[str]:
     """Return the lines with the test errors in the last evaluations of the honest ranks, for a run without files."""
     error_line, _ = _describe_mean_error(_collect_errors(last_evaluations), (), config, ranks, byzantine, set())
-    online, _ = _compare_online_errors(config, {}, last_evaluations)
+    online = _compare_online_errors(config, {}, last_evaluations).line
     return Ending(
         error_line, unpersonalised=_describe_unpersonalised(last_evaluations), online=online
     ).list_error_lines()
@@ -288,14 +308,13 @@ def _describe_log_loss(
 ) -> str:
     """Return a line with a classifier's mean test log loss, or an empty string if it is unknown.
 
-    The line adds the losses without personalising and of learning alone, if all ranks have recorded them.
+    The line adds the loss of learning alone, if all ranks have recorded it.
     """
     if (config.get("task") or {}).get("name") not in PROBABILISTIC_LOSSES:
         return ""
     test_evaluations = {rank: event for rank, event in last_evaluations.items() if "test_error" in event}
     losses: dict[str, list[Any]] = {
         "test log loss: {}": [event.get("test_loss") for event in test_evaluations.values()],
-        "; {} without personalising": [event.get("method_test_loss") for event in test_evaluations.values()],
         "; {} alone": [
             read_baseline_metrics(first_evaluations.get(rank, {})).get("test_loss") for rank in test_evaluations
         ],
@@ -356,27 +375,53 @@ def _align_losses(*evaluations: Losses) -> list[Any]:
     return [losses for losses in losses_by_rank if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
 
 
-def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
-    """Return a line with the mean AUC if classes are rare, and whether it is worse than that of learning alone."""
+def _describe_gains(online: _Comparison, aucs: _Comparison, errors: _Comparison) -> str:
+    """Return the finding in the metric that judges the run. A test error that is worse than alone is never left out."""
+    deciding = online if online.line else aucs if aucs.line else errors
+    if errors.is_worse and not deciding.is_worse:
+        return "; ".join(filter(None, (deciding.finding, "the test error is worse than alone")))
+    return deciding.finding
+
+
+def _count_gains(errors: Sequence[float], alone_errors: Sequence[float], is_worse: bool, metric: str) -> str:
+    """Return a clause on how many ranks have a lower error than alone, after one that says if the mean ``is_worse``."""
+    total = len(errors)
+    if not total:
+        return ""
+    count = sum(error < alone for error, alone in zip(errors, alone_errors, strict=True))
+    if count == 0:
+        subject = "no rank"
+    elif count < total or total < 3:
+        subject = f"{count:,} of {total:,} {'rank' if total == 1 else 'ranks'}"
+    else:
+        subject = f"all {total:,} ranks"
+    singular, plural = _GAINS.get(metric, ("has a lower error", "have a lower error"))
+    clause = f"{subject} {singular if count < 2 else plural}"
+    return f"on average this run is worse than alone; {clause}" if is_worse else f"{clause} than alone"
+
+
+def _compare_aucs(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> _Comparison:
+    """Return the comparison of the AUC with that of learning alone, if classes are rare."""
     rankings = {rank: read_ranking(event) for rank, event in last_evaluations.items()}
     aucs = select_deciding_aucs(rankings)
     share = compute_minority_share(ranking.counts for ranking in rankings.values())
     if not (aucs and share):
-        return "", False
+        return _Comparison()
     baselines = {rank: read_baseline_metrics(first_evaluations.get(rank, {})) for rank in aucs}
     alone = {rank: metrics[AUC] for rank, metrics in baselines.items() if AUC in metrics}
     is_worse = sum(1 - aucs[rank] for rank in alone) > WORSE_THAN_ALONE_RATIO * sum(1 - auc for auc in alone.values())
-    text = f"test AUC: {_format_comparison(aucs, alone, is_worse)}"
-    return f"{text}. Compare the AUC, since {describe_rarity(share)}.", is_worse
+    count = _count_gains([1 - aucs[rank] for rank in alone], [1 - auc for auc in alone.values()], is_worse, AUC)
+    finding = "; ".join(filter(None, (count, f"compare the AUC, since {describe_rarity(share)}")))
+    return _Comparison(f"test AUC: {_format_comparison(aucs, alone)}", is_worse, finding)
 
 
 def _compare_online_errors(
     config: Mapping[str, Any], first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]
-) -> tuple[str, bool]:
-    """Return a line with the mean online error of a stream, and whether it is worse than that of learning alone."""
+) -> _Comparison:
+    """Return the comparison of a stream's online error with that of learning alone."""
     events = {rank: event for rank, event in last_evaluations.items() if ONLINE_ERROR in event}
     if not events:
-        return "", False
+        return _Comparison()
     errors = {rank: inf if event[ONLINE_ERROR] is None else event[ONLINE_ERROR] for rank, event in events.items()}
     alone = {}
     for rank, event in events.items():
@@ -385,25 +430,26 @@ def _compare_online_errors(
             alone[rank] = error
     unit = name_online_unit(config, next(iter(events.values())))
     is_worse = sum(errors[rank] for rank in alone) > WORSE_THAN_ALONE_RATIO * sum(alone.values())
-    return f"mean online error ({unit}): {_format_comparison(errors, alone, is_worse)}", is_worse
+    finding = _count_gains([errors[rank] for rank in alone], [*alone.values()], is_worse, ONLINE_ERROR)
+    return _Comparison(f"mean online error ({unit}): {_format_comparison(errors, alone)}", is_worse, finding)
 
 
-def _format_comparison(values: Mapping[int, float], alone: Mapping[int, float], is_worse: bool) -> str:
+def _format_comparison(values: Mapping[int, float], alone: Mapping[int, float]) -> str:
     """Return the mean of a metric beside that of learning alone, which only some of the ranks may have recorded."""
     text = format_number(fmean(values.values()))
     if alone:
         text += f"; {format_number(fmean(alone.values()))} alone"
     if 0 < len(alone) < len(values):
         text += f" on {len(alone)} ranks, where this run has {format_number(fmean(values[rank] for rank in alone))}"
-    return f"{text}; this run is worse than that" if is_worse else text
+    return text
 
 
 def _compare_with_alone(
     first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any], has_rare_classes: bool
-) -> tuple[str, bool]:
-    """Return a line with the error of learning alone that the ranks have recorded, and whether the run is worse.
+) -> _Comparison:
+    """Return the comparison of the test error with that of learning alone, which the ranks have recorded.
 
-    The line is empty if no comparable error was recorded. With rare classes, a higher error rate counts only if the
+    It is empty if no comparable error was recorded. With rare classes, a higher error rate counts only if the
     log loss is higher too.
     """
     baselines = {
@@ -417,17 +463,16 @@ def _compare_with_alone(
         baseline_errors.metric,
         len(baseline_errors.values),
     ):
-        return "", False
+        return _Comparison()
     text = f"learning alone: {baseline_errors}"
     if len(baselines) < len(_collect_errors(last_evaluations).values):
         text += f", on {len(baselines)} of these ranks, where this run has {run_errors}"
-    if sum(run_errors.values) <= WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values):
-        return text, False
-    if has_rare_classes:
+    is_worse = not sum(run_errors.values) <= WORSE_THAN_ALONE_RATIO * sum(baseline_errors.values)
+    if is_worse and has_rare_classes:
         run_loss = sum(last_evaluations[rank].get("test_loss") or inf for rank in baselines)
-        if run_loss <= sum(baseline.get("test_loss", 0) for baseline in baselines.values()):
-            return text, False
-    return f"{text}; this run is worse than that.", True
+        is_worse = not run_loss <= sum(baseline.get("test_loss", 0) for baseline in baselines.values())
+    finding = _count_gains(run_errors.values, baseline_errors.values, is_worse, run_errors.metric)
+    return _Comparison(text, is_worse, finding)
 
 
 def _describe_mean_error(

@@ -21,7 +21,7 @@ from dataclasses import replace
 from math import nan
 from typing import Any, NamedTuple
 
-from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
+from dmtl.results.scores.defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_ranks
 from dmtl.results.scores.formatting import format_number, name_metric
 from dmtl.results.scores.metric import (
     ALONE_ONLINE_ERROR,
@@ -114,8 +114,13 @@ def judge_attack(
     else:
         is_stopped = may_be_stopped and is_rejected and not (is_twin_silent or threat.is_silence)
         verdict = "stopped" if is_stopped else "harmful" if harm.level == "harmful" else "bounded"
-        outcome = f"{attack} {'was stopped' if is_stopped else _describe_harm(harm, is_twin_silent, is_rejected)}"
         labels = {entry.rank: entry.task for entry in ranks}
+        if is_stopped:
+            outcome = f"{attack} was stopped"
+        elif harm.level == "none":
+            outcome = f"{attack} {_describe_small_effect(harm, is_twin_silent, is_rejected)}"
+        else:
+            outcome = f"{attack} {_describe_harm(harm, influences, labels, is_twin_silent)}"
         sources = threat.sources[harm.worst_rank]
         evidence = _describe_errors(harm, influences, sources, attackers, labels, is_twin_silent)
     if harm and harm.level == "none":
@@ -234,21 +239,47 @@ def _describe_guarantee(threat: Threat, defender: str) -> str:
     return f"an earlier release found that {defender} limits its influence in single rounds"
 
 
-def _describe_harm(harm: Harm, is_twin_silent: bool, is_rejected: bool) -> str:
-    """Return the words that follow "the attack ..." in the verdict, such as "did harm".
+def _describe_harm(
+    harm: Harm, influences: Mapping[int, Influence], labels: Mapping[int, str], is_twin_silent: bool
+) -> str:
+    """Return the words that follow "the attack ..." if there is or may be harm, with the rank that has lost most.
+
+    They are "did harm" only if the mean error has risen or a backdoor works.
+    """
+    if harm.is_backdoor:
+        return "did harm: its trigger works" if harm.level == "harmful" else "may have done harm: its trigger may work"
+    rank = harm.worst_rank
+    worst_case = influences[rank].as_reported()
+    if harm.is_hidden or not worst_case.rise > 0:  # The loss of a classifier has risen, or its AUC has fallen.
+        rank = max(influences, key=lambda rank: influences[rank].rise)
+        worst_case = influences[rank]
+    victim = name_ranks([rank], labels)
+    change = f"from {format_number(worst_case.silent_error)} to {format_number(worst_case.error)}"
+    if worst_case.metric not in ("test_error", "test_rmse"):
+        change += f" in {name_metric(worst_case.metric)}"
+    has_mean_risen = harm.mean.rise >= _NEGLIGIBLE_CHANGE
+    if harm.level == "harmful":
+        if harm.is_hidden:
+            return f"raised the loss, but not clearly the error rate; it hurt {victim} most, {change}"
+        return f"did harm, most to {victim}, {change}" if has_mean_risen else f"hurt {victim} most, {change}"
+    if harm.mean.rise >= _DOUBLING and not is_twin_silent:
+        return f"at least doubled the mean {_name_measure(harm)}, on few test rows"
+    if not worst_case.rise > 0:
+        return "may have done harm"
+    return f"may have done harm, most to {victim}, {change}" if has_mean_risen else f"may have hurt {victim}, {change}"
+
+
+def _name_measure(harm: Harm) -> str:
+    return name_metric(harm.mean.metric) if harm.mean.metric.endswith(("loss", ONLINE_ERROR)) else "error"
+
+
+def _describe_small_effect(harm: Harm, is_twin_silent: bool, is_rejected: bool) -> str:
+    """Return the words that follow "the attack ..." if no harm is shown.
 
     Rejected messages can still change the models, because they affect which honest messages a screen prefers.
     """
     rise = harm.mean.rise
-    measure = name_metric(harm.mean.metric) if harm.mean.metric.endswith(("loss", ONLINE_ERROR)) else "error"
-    if harm.is_backdoor:
-        return "did harm: its trigger works" if harm.level == "harmful" else "may have done harm: its trigger may work"
-    if harm.level == "harmful":
-        effect = "did harm to single ranks" if rise < _NEGLIGIBLE_CHANGE else "did harm"
-        return "did harm: it raised the loss, but not clearly the error rate" if harm.is_hidden else effect
-    if harm.level == "uncertain":
-        is_doubled = rise >= _DOUBLING and not is_twin_silent
-        return f"at least doubled the mean {measure}, on few test rows" if is_doubled else "may have done harm"
+    measure = _name_measure(harm)
     if rise >= _NEGLIGIBLE_CHANGE:
         effect = f"raised the mean {measure} by {100 * rise:.0f} %"
     elif is_twin_silent:
@@ -289,7 +320,7 @@ def _describe_errors(
     if worst_case.rise > 0:
         twin = "silent run" if is_twin_silent else "run"
         clauses.append(
-            f"compared with that {twin}, worst off is {name_tasks([harm.worst_rank], labels)}, "
+            f"compared with that {twin}, worst off is {name_ranks([harm.worst_rank], labels)}, "
             f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: "
             f"{_describe_comparison(worst_case)}"
         )
@@ -298,7 +329,7 @@ def _describe_errors(
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)
         clauses.append(f"mean {_describe_comparison(average_influences(influences.values()))}")
-        clauses.append(f"{name_tasks([rank], labels)} has {_describe_comparison(influences[rank])}")
+        clauses.append(f"{name_ranks([rank], labels)} has {_describe_comparison(influences[rank])}")
     return "; ".join(clauses)
 
 
