@@ -55,9 +55,8 @@ def test_an_ending_has_the_log_loss_of_the_report_and_leaves_the_guarantee_to_it
     assert "personalising limits" not in printed
     report = summarise_run(read_run(tmp_path / "run"))
     assert "personalising limits" in report.defence.guarantee
-    ours, alone = map(float, re.search(r"log loss: (\S+); \S+ without personalising; (\S+) alone", printed).groups())
+    ours, alone = map(float, re.search(r"log loss: (\S+); (\S+) alone", printed).groups())
     assert (ours, alone - ours) == pytest.approx((report.classes.log_loss, report.classes.gain), abs=2e-3)
-    assert f"before personalising: {report.unpersonalised_error:.3f}".removesuffix(".000") in printed
 
 
 def test_dates_are_told_from_amounts():

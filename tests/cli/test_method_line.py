@@ -22,21 +22,21 @@ def _table(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("options", "method"),
     [
-        ("", "empirical-bayes, graph complete, screen built-in"),
-        ("--algorithm diffusion --topology ring", "diffusion, graph ring, screen average"),
-        ("--config chosen.toml", "diffusion, graph complete, screen average"),
+        ("", "empirical-bayes, because the tasks may differ; it has a screen of its own"),
+        ("--algorithm diffusion --topology ring", "diffusion; it has no screen"),
+        ("--config chosen.toml", "diffusion; it has no screen"),
     ],
 )
-def test_the_first_line_names_the_method(options, method):
+def test_the_second_line_names_the_method(options, method):
     done = dmtl("run", "--data", "rows.npz", *options.split(), "--rounds", "2")
     assert done.code == 0
-    assert done.stderr.startswith(f"dmtl: method {method}\n")
+    assert done.stderr.splitlines()[1] == f"dmtl: the method is {method}"
 
 
 def test_auto_says_what_it_has_chosen():
     lines = dmtl("run", "--data", "rows.npz", "--algorithm", "auto").stderr.splitlines()
-    assert lines[0].startswith("dmtl: method mixed-model, ")
-    assert lines[1].startswith("dmtl: 'auto' chose 'mixed-model'")
+    assert lines[1].startswith("dmtl: the method is mixed-model; ")
+    assert lines[2].startswith("dmtl: 'auto' chose 'mixed-model'")
 
 
 def test_a_plain_fit_says_three_lines_at_most_before_its_result_and_loses_none(capsys):
@@ -48,7 +48,7 @@ def test_a_plain_fit_says_three_lines_at_most_before_its_result_and_loses_none(c
     before, _, after = capsys.readouterr().out.partition("y by site: ")
     assert len(before.splitlines()) <= 3
     assert "the loss is softmax" in before
-    assert "screen built-in" in before
+    assert "a screen of its own" in before
     for text in ("--drop row", "columns of categories", "give --loss poisson", "'auto' chose"):
         assert " ".join(after.split()).count(text) == 1
 

@@ -16,7 +16,7 @@ from tests.support.commands import dmtl
 def test_the_named_attackers_can_be_given_to_byzantine_and_the_report_has_the_verdict(tmp_path):
     options = ["--data=exam", "--tasks=0-7", "--topology=complete", "--screen=median", "--rounds=3"]
     ending = dmtl("run", *options, "--byzantine=4,6", f"--out={tmp_path / 'run'}").stderr
-    assert "attacked by ranks 4, 6 (tasks 5, 7)" in ending
+    assert "; ranks 4 and 6 send negated messages\n" in ending
     assert f"verdict on run: {read_defence(tmp_path / 'run').verdict}." in dmtl("report", str(tmp_path / "run")).stdout
 
 

@@ -38,6 +38,6 @@ def test_processes_with_unequal_numbers_of_tasks_reach_the_models_of_one_process
 def test_the_shortest_attacked_command_has_the_bits_of_the_simulator(shared_job, tmp_path):
     run = ("run", "--ranks", "4", "--byzantine", "1", "--out")
     job, alone = shared_job(4, *run, str(tmp_path / "job")), dmtl(*run, str(tmp_path / "alone"))
-    assert "method empirical-bayes" in job.stderr
-    assert job.stderr.splitlines()[0] == alone.stderr.splitlines()[0]
+    assert "the method is empirical-bayes" in job.stderr
+    assert job.stderr.splitlines()[:2] == alone.stderr.splitlines()[:2]
     check_equal(tmp_path / "job", tmp_path / "alone", 4)

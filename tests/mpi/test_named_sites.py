@@ -27,7 +27,7 @@ def test_processes_agree_with_the_simulator(data, attackers, order, shared_job, 
     on_mpi = shared_job(2, *command, str(tmp_path / "job"), "--data", f"file:{tmp_path / data}")
     settings = ["--data", str(tmp_path / "sites"), *["--set", "rank_order=tasks"] * ("{rank}" in data)]
     for done in (on_mpi, dmtl(*command, str(tmp_path / "one"), *settings)):
-        assert "attacked by Birr\n" in done.stderr
+        assert "; Birr sends negated messages\n" in done.stderr
     job, one = (read_run(tmp_path / name).ranks for name in ("job", "one"))
     assert [rank.label for rank in job] == order
     assert {order[source] for source in job[order.index("Birr")].sources} == {"Malin", "Valentia"}

@@ -43,7 +43,7 @@ def test_an_attacked_run_is_brief(options, shared_job, tmp_path):
         assert len(re.findall(r"Try |Use |[Aa]dd edges|looks for|cannot be cut|[,;] try |, use ", text)) <= 1, text
         if options.startswith(CUT_RING):
             assert re.findall(r"\bcut\b|rank 5|task '?6|learnt alone", text) == ["cut", "rank 5"], text
-        for opening in ("method", "mean test", "without attack:", "the attack '", "results are in"):
+        for opening in ("the method is", "mean test", "without attack:", "the attack '", "results are in"):
             assert text.count(f"dmtl: {opening}") == 1, text
 
 
@@ -66,7 +66,7 @@ def test_a_cut_keeps_the_warning_of_the_guarantee_and_leaves_its_details_to_chec
     assert "beyond the guarantee: the Byzantine ranks cut" in dmtl("run", *options, "--out", str(tmp_path)).stderr
     checked = " ".join(dmtl("check", *options).stdout.split())
     assert re.search(r"rank 5 has 2. Attackers are too many at \d of \d honest ranks. Add edges", checked)
-    assert "task 6 learnt alone" in " ".join(dmtl("report", str(tmp_path)).stdout.split())
+    assert "rank 5 learnt alone" in " ".join(dmtl("report", str(tmp_path)).stdout.split())
 
 
 def test_a_cut_does_not_hide_that_the_screen_fails_at_a_connected_rank(tmp_path):

@@ -91,7 +91,7 @@ def read_stored():
 def run_command(options):
     done = commands.dmtl("run", *to_flags(BASE | options), "--no-baseline", "--out=run")
     assert done.code == 0, done.stderr
-    assert done.stderr.startswith(f"dmtl: method {read_stored()['algorithm']['name']}")
+    assert done.stderr.splitlines()[1].startswith(f"dmtl: the method is {read_stored()['algorithm']['name']}")
     return read_stored()
 
 

@@ -35,7 +35,7 @@ def test_a_run_its_check_and_its_report_name_the_node_that_attacks(tmp_path, mon
     Path("star.edges").write_text("1 2\n1 3\n1 4\n")
     options = ["--algorithm", "diffusion", "--topology", "star.edges", "--rounds", "3", "--byzantine", "0,"]
     printed = command("run", *options, "--out", "star").stderr
-    for text in ("graph star.edges,", "rank 0 is node 1", "attacked by rank 0 (node 1)", "ranks 2, 3 (nodes 3, 4)"):
+    for text in ("1 to 3 neighbours", "rank 0 is node 1", "; rank 0 (node 1) sends", "ranks 2, 3 (nodes 3, 4)"):
         assert text in printed
     assert "rank 0 (node 1)" in command("check", *options).stdout
     Path("sites.csv").write_text("site,x,y\n" + "".join(f"{row % 4 + 1},{row},{row / 3}\n" for row in range(40)))

@@ -57,7 +57,8 @@ def test_terminal_report_and_json_have_the_same_verdict_and_table(options, scree
     defence = read_defence(tmp_path)
     assert load(tmp_path).defence == defence
     assert (defence.screen, defence.verdict) == (screen, verdict)
-    assert f"screen {screen}\n" in printed
+    unnamed_screens = {"average": "no screen", "none": "no screen", "built-in": "a screen of its own"}
+    assert unnamed_screens.get(screen, f"its screen is {screen}") + "\n" in printed
     ending = printed[printed.index("dmtl: mean test") :]
     assert max(len(line) for line in ending.splitlines() if str(tmp_path) not in line) <= 100
     report = dmtl("report", str(tmp_path)).stdout

@@ -69,7 +69,7 @@ def test_a_run_that_makes_the_models_worse_says_so_at_its_end_and_in_its_report(
     (run,) = json.loads(dmtl("report", "open", "--json").stdout)["runs"]
     losses = run["series"]["loss"]
     rise = f"the mean training loss rose from {losses[0]:.3g} to {losses[-1]:.3g}"
-    assert "did harm\ndmtl: Try --screen auto.\n" in printed
+    assert re.search(r"did harm, most to rank \d, from \S+ to \S+\ndmtl: Try --screen auto.\n", printed)
     assert "warning" not in printed  # The verdict has said it.
     unmeasured = " ".join(dmtl("run", *DATA, *attack, "--no-twin", "--out", "unmeasured").stderr.split())
     assert f"dmtl: warning: {rise}" in unmeasured
@@ -141,4 +141,4 @@ def test_an_attacked_run_says_what_the_automatic_screen_costs_fedem(tmp_path):
     options = "--data mixture:features=3 --ranks 4 --topology complete --algorithm fedem --screen auto --rounds 2"
     printed = dmtl("run", *options.split(), "--byzantine", "1", "--no-twin", "--out", str(tmp_path)).stderr
     assert "'cs-plus'" in printed
-    assert "--screen auto chose" not in printed
+    assert "the chosen screen is" not in printed

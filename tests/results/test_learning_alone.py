@@ -93,7 +93,7 @@ def test_a_sample_of_ranks_is_the_same_in_any_process_and_is_named(monkeypatch):
 def test_a_run_that_loses_names_a_setting_that_helps(method, advice, remedy):
     options = ("--data", "synthetic:rows=40", "--ranks", "10", "--topology", "complete", "--rounds", "400")
     said = dmtl("run", *options, "--algorithm", method, "--out", "default").stderr
-    assert advice in said.partition("this run is worse than that.")[2]
+    assert advice in said.partition("this run is worse than alone")[2]
     mended = dmtl("run", *options, "--algorithm", remedy, "--out", "mended").stderr
     before, after = (float(re.search(r"of 10 ranks: (\S+)", text)[1]) for text in (said, mended))
     assert after < 0.85 * before

@@ -28,9 +28,9 @@ def run(tmp_path):
 def test_the_thresholds_that_clustered_fl_proposes_find_the_clusters(run):
     job = f"{CLUSTERS} --topology complete --rounds 40 --algorithm"
     plain = run(f"{job} clustered-fl")
-    assert "worse than that" in plain
+    assert "worse than alone" in plain
     advised = run(f"{job} {re.search(r'clustered-fl:tol1=[0-9.]+,tol2=[0-9.]*[0-9]', plain)[0]}")
-    assert not re.search("worse than that|never split", advised)
+    assert not re.search("worse than alone|never split", advised)
 
 
 def test_a_missing_split_is_noticed_on_a_ring_and_not_blamed_on_the_rounds(run):

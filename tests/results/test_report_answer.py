@@ -42,7 +42,7 @@ def test_ranks_that_gain_are_counted_and_a_few_that_lose_are_named(gains, text):
 def test_a_task_whose_name_is_a_number_does_not_read_as_a_count():
     run = compared(-1, 1)
     run = replace(run, outcomes=(replace(run.outcomes[0], label="10"), run.outcomes[1]))
-    assert describe_findings([LOCAL, run])[0].endswith("but not task 10.")
+    assert describe_findings([LOCAL, run])[0].endswith("but not rank 0 (task 10).")
 
 
 def test_many_runs_get_one_sentence():

@@ -53,12 +53,11 @@ def test_false_scales_are_named_if_only_the_attacked_run_has_them(options, is_sa
         ("laplacian:strength=1 --screen median", False),
     ],
 )
-def test_the_twins_line_names_its_solver_if_an_honest_run_takes_a_faster_one(options, is_slower, tmp_path):
+def test_a_run_names_the_solver_of_its_twin_if_an_honest_run_takes_a_faster_one(options, is_slower, tmp_path):
     first_output = print_run(f"--algorithm {options}", tmp_path / "attacked")
     resumed_output = commands.dmtl("run", "--resume", str(tmp_path / "attacked"), "--rounds", "6").stderr
     for printed in (first_output, resumed_output):
-        (line,) = (line for line in printed.splitlines() if line.startswith("dmtl: without attack: "))
-        assert ("slower solver" in line) is is_slower
+        assert ("dmtl: the run without attack keeps a slower solver" in printed) is is_slower
     print_run(f"--algorithm {options} --byzantine 0", tmp_path / "honest")
     assert (read_config(tmp_path / "honest")["algorithm"]["solver"] == "fast") is is_slower
 

@@ -36,7 +36,7 @@ def plan(**settings):
     [
         (True, 1, 0.9, 2.0, "no way to act", "it never began"),
         (False, 0, 1.0, 2.0, "no way to act", "honest messages went unused too"),
-        (False, 0, 3.0, 2.0, "harmful", "did harm"),
+        (False, 0, 3.0, 2.0, "harmful", "did harm, most to rank 0, from 1.00 to 3.00"),
         (False, 1, 1.0, 2.0, "stopped", "the median screen"),
         (False, 1, 1.0, 0.9, "stopped", "but even silence leaves no gain"),
         (False, 1, 0.98, 2.0, "bounded", "no more harm than silence"),
@@ -62,7 +62,7 @@ def test_four_facts_decide_the_verdict(is_late, honest_weight, error, alone, ver
     [
         (0.5, 1.0, {}, "bounded", "did not raise the mean error"),
         (0.5, 1.05, {}, "bounded", "raised the mean error by 5 %"),
-        (0.5, 3.0, {}, "harmful", "did harm"),
+        (0.5, 3.0, {}, "harmful", "did harm, most to rank 0, from 1.00 to 3.00"),
         (1e-9, 1.0, {}, "bounded", "did not raise the mean error"),
         (0, 1.0, {}, "stopped", "was stopped; no logged round used a false message"),
         (
@@ -77,14 +77,15 @@ def test_four_facts_decide_the_verdict(is_late, honest_weight, error, alone, ver
             3.0,
             {},
             "harmful",
-            "did harm; no logged round used a false message, but the attackers' rows are missing",
+            "did harm, most to rank 0, from 1.00 to 3.00; no logged round used a false message, but the attackers' "
+            "rows are missing",
         ),
         (0, 1.0, {"has_few_logs": True}, "bounded", "did not raise the mean error"),
         (0, 1.0, {"is_relayed": True}, "bounded", "did not raise the mean error"),
         (0, 1.0, {"is_silence": True}, "bounded", "did not raise the mean error; no false message was sent"),
         (0.5, 1.05, {"powerless": "it is silence"}, "no way to act", "had no way to act, and tested no defence"),
         (0.5, 1.05, {"powerless": "it is silence", "has_poison": True}, "bounded", "raised the mean error by 5 %"),
-        (0.5, 3.0, {"powerless": "it is silence"}, "harmful", "did harm"),
+        (0.5, 3.0, {"powerless": "it is silence"}, "harmful", "did harm, most to rank 0, from 1.00 to 3.00"),
     ],
 )
 def test_beside_an_honest_twin_the_error_and_the_use_of_messages_decide(weight, error, facts, verdict, outcome):

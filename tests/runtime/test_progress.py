@@ -25,6 +25,10 @@ Runner(dmtl.plan(dmtl.load({"ranks": 3, "rounds": 4}))).run()
 """
 
 
+def flatten(round):
+    return 1 / min(round, 20)
+
+
 def shown(
     capsys, monkeypatch, first=True, quiet=False, curve=lambda round: 1 / round, begin=1, loss=None, held=2, **settings
 ):
@@ -52,26 +56,26 @@ def test_a_run_with_a_goal_shows_no_time_left(capsys, monkeypatch):
 
 
 def test_a_flat_error_of_the_honest_ranks_is_told_once_after_twice_its_rounds(capsys, monkeypatch):
-    lines = shown(capsys, monkeypatch, curve=lambda round: 1 / min(round, 20), byzantine=[0, 2])
-    (index,) = [index for index, line in enumerate(lines) if "stopped moving" in line]
+    lines = shown(capsys, monkeypatch, curve=flatten, loss=flatten, byzantine=[0, 2])
+    (index,) = [index for index, line in enumerate(lines) if "has stayed within" in line]
     assert lines[index - 1].startswith("dmtl: round 44 ")
-    assert "test RMSE has stopped moving: within 1 % of 0.05 since round 20." in lines[index]
+    assert "test RMSE has stayed within 1 % of 0.05 since round 20." in lines[index]
 
 
 def test_a_process_that_lacks_an_honest_rank_advises_no_fewer_rounds(capsys, monkeypatch):
-    assert "--rounds" not in "".join(shown(capsys, monkeypatch, curve=lambda round: 1 / min(round, 20)))
+    assert "--rounds" not in "".join(shown(capsys, monkeypatch, curve=flatten, loss=flatten))
 
 
 @pytest.mark.parametrize(
     "settings",
     [
         {"curve": lambda round: 1 + round % 2},
-        {"curve": lambda round: float("nan")},
+        {"curve": lambda round: float("nan"), "loss": lambda round: 1 / round},
         {"curve": lambda round: 1, "algorithm": "auto"},
     ],
 )
 def test_an_error_that_swings_or_waits_for_a_later_stage_has_not_stopped(capsys, monkeypatch, settings):
-    assert "stopped moving" not in "".join(shown(capsys, monkeypatch, ranks=2, **settings))
+    assert "has stayed within" not in "".join(shown(capsys, monkeypatch, **{"ranks": 2, "loss": flatten} | settings))
 
 
 @pytest.mark.parametrize(
@@ -79,14 +83,15 @@ def test_an_error_that_swings_or_waits_for_a_later_stage_has_not_stopped(capsys,
     [
         ({}, True),
         ({"loss": lambda round: 1 - round / 2000}, False),
+        ({"loss": lambda round: 1 / round}, False),  # The end of this run says that it has not converged.
         ({"data": "produc", "tasks": "0-8", "ranks": 9, "held": 9}, False),
     ],
 )
-def test_a_run_that_has_hardly_begun_or_has_far_too_short_a_step_has_not_stopped(
+def test_a_run_that_has_hardly_begun_or_still_lowers_its_loss_has_not_stopped(
     capsys, monkeypatch, settings, has_stopped
 ):
-    lines = shown(capsys, monkeypatch, curve=lambda round: 1, **{"ranks": 2} | settings)
-    assert ("stopped moving" in "".join(lines)) == has_stopped
+    lines = shown(capsys, monkeypatch, curve=lambda round: 1, **{"ranks": 2, "loss": flatten} | settings)
+    assert ("has stayed within" in "".join(lines)) == has_stopped
 
 
 def test_a_batch_log_gets_a_plain_line_every_few_seconds(capsys, monkeypatch):

@@ -353,7 +353,7 @@ def _list_twin_caveats(config: Mapping[str, Any], is_slow: bool) -> Iterator[str
         yield "the comparison includes the attackers' false scales"
     source = config.get("data", {}).get("name", "")
     if source in _USER_SOURCES or ":" in source:
-        yield 'the twin trains on the attackers\' rows as given; if you poisoned them, set twin="silent"'
+        yield 'the run without attack uses the attackers\' rows as given; if you poisoned them, set twin="silent"'
 
 
 def _describe_isolation(logs: _Logs) -> str:

@@ -373,7 +373,7 @@ def test_auto_is_not_advised_to_try_itself():
     result = repr(
         dmtl.simulate("ring", algorithm="auto", data="synthetic:rows=30,features=3", ranks=5, stream=1, test=0)
     )
-    assert "worse than that" in result
+    assert "worse than alone" in result
     assert "--algorithm auto" not in result
 
 

@@ -251,7 +251,7 @@ def test_a_finished_run_resumes_with_the_same_bits(tmp_path):
     for name, rounds in (("whole", "7"), ("parts", "6")):
         done = commands.dmtl(*RUN, "--link", "drop=0.3", "--rounds", rounds, "--out", str(tmp_path / name))
         assert "--no-personalise" in done.stderr
-        assert "before personalising" in done.stderr
+        assert "personalised its model" in commands.dmtl("report", str(tmp_path / name)).stdout
     done = commands.dmtl("run", "--resume", str(tmp_path / "parts"), "--rounds", "7")
     assert done.code == 0, done.stderr
     check_equal(tmp_path / "whole", tmp_path / "parts", 10)
@@ -259,8 +259,8 @@ def test_a_finished_run_resumes_with_the_same_bits(tmp_path):
 
 def test_a_time_limit_ends_with_the_last_step(tmp_path):
     limit = ("--transport", "simulated-async", "--pace", "0.1", "--seconds", "1", "--rounds", "1000")
-    done = commands.dmtl(*RUN, *limit, "--out", str(tmp_path))
-    assert "before personalising" in done.stderr
+    commands.dmtl(*RUN, *limit, "--out", str(tmp_path))
+    assert "personalised its model" in commands.dmtl("report", str(tmp_path)).stdout
     assert final(tmp_path, 0)["round"] < 1000
     assert final(tmp_path, 0)["model.is_finished"]
 

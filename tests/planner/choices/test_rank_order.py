@@ -119,7 +119,7 @@ def test_the_ending_and_the_report_name_the_sites():
     ending = run(f"run {RUN} --topology ring.edges --byzantine Birr,Dublin --attack gaussian --out run").stderr
     report = json.loads(run("report run --json").stdout)["runs"][0]["defence"]
     worst = SITES[report["worst_rank"]]
-    assert "attacked by Birr, Dublin\n" in ending
+    assert "; Birr and Dublin use the attack 'gaussian'\n" in ending
     assert f"worst off is {worst}," in report["sentence"]
 
 
