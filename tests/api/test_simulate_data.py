@@ -52,7 +52,9 @@ def test_a_data_set_gives_the_models_and_the_last_lines_of_the_command(states, t
     nx.write_edgelist(GRAPH, tmp_path / "graph.txt", data=False)
     printed = run_command(capsys, **STATES, topology=f"file:{tmp_path / 'graph.txt'}", out=tmp_path / "run")
     assert_equal_models(states, tmp_path / "run")
-    assert printed[printed.index("mean test") :] == " ".join(repr(states).split())
+    attackers, *closing_lines = repr(states).splitlines()
+    assert f"; {attackers} " in printed
+    assert printed[printed.index("mean test") :] == " ".join(" ".join(closing_lines).split())
     assert states.defence == dmtl.load(tmp_path / "run").defence
 
 

@@ -1,4 +1,4 @@
-"""An ordinary attacked run prints at most twelve lines and 120 words, in one process and on MPI ranks."""
+"""An ordinary attacked run prints at most eight closing lines and 160 words, in one process and on MPI ranks."""
 
 import re
 
@@ -36,9 +36,10 @@ def test_an_attacked_run_is_brief(options, shared_job, tmp_path):
     command = "run", *options.split(), "--out"
     for done in (dmtl(*command, str(tmp_path / "one")), shared_job(2, *command, str(tmp_path / "mpi"))):
         text = re.sub(r";\s+see:", "; see:", done.stdout + done.stderr)  # The path of this folder is long.
+        assert text[text.index("dmtl: mean ") :].count("dmtl: ") <= 8, text
         lines = [line for line in text.splitlines() if not re.match(r"dmtl: (round \d|personalis)", line)]
-        assert len(lines) <= 12, text
-        assert len(" ".join(lines).split()) <= 120, text
+        assert len(lines) <= 14, text
+        assert len(" ".join(lines).split()) <= 160, text
         assert len(re.findall("guarantee|not bounded", text)) <= 1, text
         assert len(re.findall(r"Try |Use |[Aa]dd edges|looks for|cannot be cut|[,;] try |, use ", text)) <= 1, text
         if options.startswith(CUT_RING):

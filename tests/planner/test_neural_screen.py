@@ -67,7 +67,7 @@ def test_the_choice_does_not_follow_the_attackers(settings, screen):
 def test_no_guarantee_is_stated():
     attacked = plan(byzantine="1,2", attack="sign-flip")
     assert not attacked.guarantee
-    assert any("chose step-clipping:tolerance=1.4, without a guarantee" in note for note in attacked.notes)
+    assert any("is step-clipping:tolerance=1.4, without a guarantee" in note for note in attacked.notes)
     assert any("beyond the guarantee" in warning for warning in attacked.warnings)
 
 

@@ -127,5 +127,5 @@ def test_closing_lines_leave_out_and_name_the_ranks_whose_last_events_are_missin
     file.write_text("\n".join(line for line in lines if not (line.startswith(prefixes) and '"round": 6,' in line)))
     ending = read_ending(Path("run"), 4, ())
     assert ending.error.rpartition(": ")[2] == expected_error
-    assert f"these lines leave out {names}, whose last events are missing" in ending.list_error_lines()
+    assert (f"these lines leave out {names}, whose last events are missing", False) in ending.list_lines()
     assert not read_ending(Path("run"), 4, late_ranks).absent  # The lines never include attackers.
