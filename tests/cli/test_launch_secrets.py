@@ -20,7 +20,8 @@ from dmtl.tasks.least_squares import LeastSquares
 with open("seen", "a") as file:
     file.write(" ".join(os.getenv(f"DMTL_{name}", "-") for name in ("SITE_SECRET", "TOKEN", "MAX_CELL")) + "\\n")
 class Loss(LeastSquares):
-    pass
+    def build(self, data):
+        return LeastSquares.build(self, data)
 """
 RUN = ("--", "-q", "--loss", "at_site.loss:Loss", "--rounds", "2", "--interface", "127.0.0.0/8", "--out", "run")
 

@@ -22,7 +22,8 @@ with Path("ran").open("a") as file:
 
 @dataclass(frozen=True, slots=True)
 class Mine(Logistic):
-    pass
+    def build(self, data):
+        return Logistic.build(self, data)
 """
 SMALL = (
     "--data",

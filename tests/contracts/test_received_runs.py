@@ -36,7 +36,8 @@ open("ran", "w").close()
 
 @dataclass(frozen=True, slots=True)
 class Loss(LeastSquares):
-    pass
+    def build(self, data):
+        return LeastSquares.build(self, data)
 """
 TABLE = "rows.csv --target y --task site"
 SETTINGS = ("--resume run --rounds 99", "--config run/config.toml --out next", "--start-from run --rounds 1 --out next")

@@ -8,7 +8,11 @@ import pytest
 from dmtl import load
 from tests.support.commands import dmtl
 
-CODE = "from dmtl.tasks import LeastSquares\nclass Loss(LeastSquares): pass\n"
+CODE = """from dmtl.tasks import LeastSquares
+class Loss(LeastSquares):
+    def build(self, data):
+        return LeastSquares.build(self, data)
+"""
 ROWS = "task,x,y\n" + "".join(f"t{row % 2},{row / 7},{row % 5 / 3}\n" for row in range(24))
 RUN = ("run", "--data", "file:rows.csv,target=y,task=task", "--loss", "own.py:Loss", "--algorithm", "laplacian")
 

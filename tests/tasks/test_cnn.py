@@ -78,7 +78,7 @@ def test_the_defaults_learn_and_evaluations_take_a_fifth_of_the_work(bars, tmp_p
         TorchModel, "compute_outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x)
     )
     arguments = ["--data", bars, "--loss", "cnn", "--ranks", 2, "--rounds", 160, "--out", tmp_path / "run"]
-    assert commands.dmtl("run", *map(str, arguments)).code == 0
+    assert commands.dmtl("run", "--no-baseline", *map(str, arguments)).code == 0
     # A gradient of the CNN costs at least three forward passes.
     assert 2 * 21 * 256 < sum(evaluated) <= (sum(evaluated) + 2 * 3 * 160 * 64) / 5
     model = dmtl.load(tmp_path / "run")
