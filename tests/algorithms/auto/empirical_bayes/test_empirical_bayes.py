@@ -224,8 +224,10 @@ def test_messages_are_linear_in_the_features_and_more_features_than_rows_gain():
     assert against_alone(rows, result.models) < 0.75
 
 
+@pytest.mark.usefixtures("exact_messages")
 def test_sparse_rows_single_precision_and_the_ridge_of_the_task_change_nothing():
-    rows, plain = similar()
+    rows = drawn()
+    plain = models(rows)
     thin = [
         replace(data, **{key: sparse.csr_array(getattr(data, key)) for key in ("x", "held_x", "test_x")})
         for data in rows
