@@ -42,7 +42,8 @@ def _find_strength(attack: Any, round: int | None) -> float | None:
     """
     if is_instance_of(attack, "dmtl.attacks.sleeper:Sleeper"):
         return _find_strength(attack.inner, round) if round is None or attack.is_attack_round(round) else None
-    owner = find_update_owner(type(attack))  # A subclass may send something else.
+    attack_class: type = type(attack)
+    owner = find_update_owner(attack_class)  # A subclass may send something else.
     kind = f"{owner.__module__}:{owner.__name__}"
     if kind == "dmtl.attacks.dissensus:Dissensus":
         return cast(float, attack.eps)

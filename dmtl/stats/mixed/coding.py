@@ -43,7 +43,8 @@ class Coding(NamedTuple):
     def find_indicator_features(self) -> Mask:
         """Return whether each feature has the mean and the variance of a column of zeros and ones."""
         means = np.array(self.means)
-        return np.isclose(np.square(self.deviations), means * (1 - means), rtol=0.5, atol=0.0)
+        is_indicator: Mask = np.isclose(np.square(self.deviations), means * (1 - means), rtol=0.5, atol=0.0)
+        return is_indicator
 
     def find_indicators(self) -> Mask:
         """Return whether each effect is the first, or that of an indicator."""

@@ -35,7 +35,7 @@ def attach_loop(study: Study, loop: StudiedLoop, given_values: Mapping[str, Mapp
         if name in study.over:
             values[name] = {label: given_values.get(name, {}).get(label, label) for label in study.over[name]}
         elif name in given_values:
-            values[name] = given_values[name]
+            values[name] = dict(given_values[name])
         elif name in options and name not in loop.own_names:
             values[name] = {str(options[name]): options[name]}
     _check_arguments(loop, {*values, "seed"})
