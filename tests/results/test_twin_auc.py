@@ -24,7 +24,7 @@ def test_the_twin_has_the_auc_of_the_same_ranks_in_an_honest_run(tmp_path, monke
     attacked = dmtl(*run.split(), "--byzantine=3,", "--attack=gaussian:sigma=10", "--out=attacked")
     dmtl(*run.split(), "--out=honest")
     auc = format_number(np.mean([rank.ranking.auc for rank in read_run("honest").ranks[:3]]))
-    assert f"with the AUC {auc}" in " ".join(attacked.stderr.split())
+    assert f" alone; {auc} without attack" in " ".join(attacked.stderr.split())
     dmtl("report", "attacked", "--html")
     page = Path("attacked/report.html").read_text()
     assert f"and {auc} without attack" in page

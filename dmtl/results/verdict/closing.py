@@ -45,8 +45,10 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None, ha
         advice = [] if warning or has_advised else [remedy]
     influences = list_influences(defence.ranks).values() if defence else ()
     twin_errors = [influence.online.as_reported().silent_error for influence in influences if influence.online]
-    if defence and ending.online and twin_errors:
-        twin = "with silent attackers" if defence.twin == "silent" else "without attack"
+    twin = "with silent attackers" if defence and defence.twin == "silent" else "without attack"
+    if ending.auc and (aucs := average_deciding_aucs(influences)):
+        ending = ending._replace(auc=f"{ending.auc}; {format_number(aucs[1])} {twin}")
+    if ending.online and twin_errors:
         ending = ending._replace(online=f"{ending.online}; {format_number(fmean(twin_errors))} {twin}")
     notes = [
         ending.gains,
@@ -98,8 +100,7 @@ def _describe_twin_error(influences: Collection[Influence], defence: Defence | N
     mean = average_influences([influence.as_reported() for influence in influences])
     training_loss_text = f"mean training loss: {format_number(mean.error)}; " if mean.metric == "loss" else ""
     twin = "with the attackers silent" if defence.twin == "silent" else "without attack"
-    auc_text = f", with the AUC {format_number(aucs[1])}" if (aucs := average_deciding_aucs(influences)) else ""
     backdoor_text = (
         f"; success of the backdoor: {rates[1]:.1%}" if (rates := average_backdoor_rates(influences)) else ""
     )
-    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{auc_text}{backdoor_text}"
+    return f"{training_loss_text}{twin}: {format_number(mean.silent_error)}{backdoor_text}"
