@@ -36,15 +36,19 @@ def run_commands(commands: str, folder: str) -> str:
 
 
 def measure_first_run(folder: str) -> dict[str, float]:
-    """Return the mean error of both methods of the first run, and of learning alone."""
+    """Return the errors of both methods of the first run and of learning alone, and the megabytes that a rank sends."""
     ranks, options = re.findall(r"(?m)^mpirun .*-n (\d+) dmtl (run .*)", README)[0]
     (primal_dual,) = re.findall(r"add `(.*?)`, which gives", README)
     options += f" --ranks {ranks}"
     errors = {}
     for method in ("", primal_dual):
-        commands = f"for seed in $(seq 0 {SEEDS - 1}); do dmtl {options} {method} --set twin=false --seed $seed; done"
-        printed = run_commands(commands, folder)
-        errors[method or "default"] = fmean(map(float, re.findall(r"honest ranks: ([\d.]+)", printed)))
+        run = f"dmtl {options} {method} --set twin=false --seed $seed --out run --overwrite; dmtl report run --json"
+        printed = run_commands(f"for seed in $(seq 0 {SEEDS - 1}); do {run}; done", folder)
+        name = method or "default"
+        seed_errors = [*map(float, re.findall(r"honest ranks: ([\d.]+)", printed))]
+        errors[f"{name}, first seed"] = seed_errors[0]
+        errors[name] = fmean(seed_errors)
+        errors[f"{name}, MB"] = fmean(map(float, re.findall(r'"bytes_per_rank": ([\d.]+)', printed))) / 1e6
     return errors | {"alone": fmean(map(float, re.findall(r"learning alone: ([\d.]+)", printed)))}
 
 

@@ -18,11 +18,12 @@ def test_a_short_run_of_gossip_is_advised_more_rounds_and_the_automatic_strength
     assert "Try more --rounds. Try --algorithm adaptive-gossip" in output
 
 
-def test_a_network_that_loses_to_a_run_beside_it_is_advised_the_automatic_method(tmp_path):
+def test_a_network_that_loses_to_its_baseline_or_a_run_beside_it_is_advised_the_automatic_method(tmp_path):
     network = "--data digits --partition shards --loss mlp:hidden=8 --ranks 5 --rounds 30"
-    assert "--algorithm auto" not in run(f"{network} --algorithm diffusion:0.1", tmp_path / "first")
+    assert "--algorithm auto" in run(f"{network} --algorithm diffusion:0.1", tmp_path / "own")
+    assert "--algorithm auto" not in run(f"{network} --algorithm diffusion:0.1 --no-baseline", tmp_path / "first")
     run(f"{network} --algorithm local", tmp_path / "alone")
-    assert "--algorithm auto" in run(f"{network} --algorithm diffusion:0.1", tmp_path / "second")
+    assert "--algorithm auto" in run(f"{network} --algorithm diffusion:0.1 --no-baseline", tmp_path / "second")
 
 
 @pytest.mark.parametrize("should_converge", [True, False])

@@ -79,7 +79,7 @@ def test_differences_name_cells_by_few_labels():
     for screen, graph, attackers in product(("auto", "median"), ("ring", "star"), "012"):
         taken = "median" if screen == "median" or graph == "ring" or attackers == "2" else "krum"
         labels = {"screen": screen, "topology": graph, "byzantine": attackers}
-        runs.append(Planned(labels, 0, {"": {"screen": screen}}, {"": {"screen": taken}}))
+        runs.append(Planned(labels, 0, {"": {"screen": screen}}, {"": {"algorithm": "diffusion", "screen": taken}}))
     assert list_differences(runs) == [
         "Cells differ in screen: with screen=auto, median for topology=ring, or byzantine=2; otherwise krum."
     ]

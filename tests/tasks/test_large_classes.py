@@ -69,10 +69,10 @@ def test_blocks_of_rows_give_the_fit_and_the_summary_of_all_rows(classes, monkey
         np.testing.assert_allclose(result, expected, atol=1e-9)
 
 
-def test_the_logistic_quadrature_equals_that_of_a_softmax_with_two_classes():
+def test_under_a_narrow_cavity_the_logistic_quadrature_equals_that_of_a_softmax_with_two_classes():
     y = np.arange(40.0) % 2
     means = np.sinh(np.linspace(-7, 7, 40))[:, None]
-    variances = np.resize([0.0, 0.1, 3.0, 50.0, 1e4], (40, 1, 1))
+    variances = np.resize([0.0, 0.1, 1.0, 3.0, propagation.WIDE_CAVITY**2 / 2], (40, 1, 1))
     unit = -np.sqrt(2)  # The log odds are this multiple of the contrast.
     gradients, hessians = propagation._differentiate_logistic(y, unit * means, unit**2 * variances)
     expected_gradients, expected_hessians = propagation._differentiate_softmax(y, means, variances)

@@ -239,7 +239,8 @@ def read_ending(
         and 0 < (interval := 2 * config["rounds"] // 3) < config.get("eval_every", 0)
     ):
         advice = f"convergence was not judged, which needs --eval-every {interval} or less. {advice}".strip()
-    if is_worse_than_baseline:
+    is_unconverged_loser = is_worse_than_alone and not byzantine and bool(ending.falling or ending.unconverged)
+    if is_worse_than_baseline or is_unconverged_loser:  # More rounds rarely let one network suit all tasks.
         advice = f"{advice} {advise_on_neural_network(config)}".strip()
     if successes := [event["backdoor_success"] for event in last_evaluations.values() if "backdoor_success" in event]:
         error_line += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
