@@ -224,9 +224,10 @@ def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, cap
         wanted = {"topology": "complete", "byzantine": "40%", "is_byzantine": "False", **settings}
         return float(np.mean([float(row[column]) for row in rows if wanted.items() <= row.items()]))
 
+    method = "laplacian (adaptive-gossip)"
     expected = {
-        "laplacian": max(mean("test_rmse", screen="average", attack=name) for name in ("sign-flip", "alie")),
-        "laplacian + median": max(mean("test_rmse", screen="median", attack=name) for name in ("sign-flip", "alie")),
+        method: max(mean("test_rmse", screen="average", attack=name) for name in ("sign-flip", "alie")),
+        f"{method} + median": max(mean("test_rmse", screen="median", attack=name) for name in ("sign-flip", "alie")),
         "learning alone": mean("alone_test_rmse"),
     }
     assert [axes.get_title() for axes in figures[0].axes] == ["ring", "complete"]
