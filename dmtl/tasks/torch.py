@@ -19,9 +19,9 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.inputs.places import load_object
 from dmtl.tasks._classes import check_labels
+from dmtl.tasks._joint_gradients import GradientRequest, compute_gradient
 from dmtl.tasks._torch_model import Criterion, TorchModel, import_torch, make_criterion, read_number, set_threads
 from dmtl.tasks.gpus import choose_device
-from dmtl.tasks.joint_gradients import GradientRequest, compute_gradient
 from dmtl.tasks.rows import (
     NetworkTask,
     Part,

@@ -23,7 +23,8 @@ def test_a_minority_that_alone_passes_the_screen_does_not_decide_the_hyperparame
     state = (run_nodes([node, *others], rounds)[0] if rounds else node.start()).model._replace(trust=np.ones(6))
     false_vote = state.vote - 8 * VOTE_WIDTHS * (np.arange(len(VOTE_WIDTHS)) == 0)
     message = node.algorithm.send(state._replace(vote=false_vote), node.view)
-    inbox = SimpleNamespace(messages=np.array([message] * 6), valid=np.ones(6, bool), age=np.zeros(6))
+    block = np.array([message] * 7)
+    inbox = SimpleNamespace(messages=block[1:], flat=block.reshape(7, -1), valid=np.ones(6, bool), age=np.zeros(6))
 
     def count_moved_widths(attackers):
         mix = SimpleNamespace(trust=lambda: 1.0 * (np.arange(6) < attackers), reject=lambda _: None)

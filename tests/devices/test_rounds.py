@@ -18,7 +18,7 @@ from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import LocalRound
 from dmtl.settings.registry import find_component, list_component_names
 from dmtl.study._suite import STANDARD_ATTACKS
-from dmtl.tasks import CNN, Torch, joint_gradients
+from dmtl.tasks import CNN, Torch, _joint_gradients
 from tests.support.devices import count_traffic, list_untranslated, on_each_device, torch
 
 pytestmark = [pytest.mark.every_case, on_each_device]
@@ -172,13 +172,13 @@ def test_the_waits_of_a_round_do_not_grow_with_the_ranks(compare, screen, device
 )
 def test_ranks_share_a_pass_for_their_gradients_if_the_module_allows_it(compare, monkeypatch, module, is_joint, device):
     counts = []
-    compute = joint_gradients._compute_in_one_pass
+    compute = _joint_gradients._compute_in_one_pass
 
     def count_ranks(module, requests):
         counts.append(len(requests))
         return compute(module, requests)
 
-    monkeypatch.setattr(joint_gradients, "_compute_in_one_pass", count_ranks)
+    monkeypatch.setattr(_joint_gradients, "_compute_in_one_pass", count_ranks)
     compare(make_tasks(device, module), DIFFUSION)
     assert counts.count(6) == 3 * is_joint
 

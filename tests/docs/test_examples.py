@@ -242,7 +242,7 @@ def test_the_example_of_related_tasks_converges_and_gains_what_it_says(tmp_path,
     }
     assert rows["alone"] == pytest.approx([alone] * 3, abs=0.005)
     assert rows["empirical-bayes"] == pytest.approx([primal_dual] * 3, abs=0.006)
-    personalised, unpersonalised = np.reshape(rows["laplacian"], (3, 2)).T
+    personalised, unpersonalised = np.reshape(rows["adaptive-gossip"], (3, 2)).T
     assert [personalised.min(), personalised.max()] == pytest.approx(gossip_range, abs=0.005)
     assert (personalised < unpersonalised).all()
     assert (unpersonalised - personalised).argmax() == 2
@@ -269,7 +269,7 @@ def test_the_files_that_the_commands_of_the_readme_name_exist(tmp_path, monkeypa
     commands = "".join(block.text for block in blocks(PAGES["README.md"]) if not block.kind)
     paths = re.findall(r"[\w.]*/[\w./]+|\w+\.[a-z]+", commands)
     assert {"./run_mpi.sh", "mine.py"} <= set(paths)
-    assert [path for path in paths if not Path(path).exists()] == []
+    assert [path for path in paths if not Path(path).exists()] == ["train.py"]  # That is the reader's own loop.
 
 
 def test_the_training_loop_of_the_readme_makes_the_calls_of_its_tutorial():

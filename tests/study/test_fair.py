@@ -14,6 +14,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+import dmtl
 from dmtl.cli.main import cli
 from dmtl.planner.stages.network import build_network
 from dmtl.settings.config import parse_config
@@ -66,7 +67,9 @@ def test_the_baseline_of_a_network_is_its_method_on_a_rank_without_neighbours(me
 
 def test_local_without_settings_trains_a_network_as_the_median_pull_does():
     raw = {**NETWORK, "rounds": 0}
-    assert errors({**raw, "algorithm": "local"}) == errors({**raw, "algorithm": "median-pull:strength=0"})
+    step_size = dmtl.plan(dmtl.load({**raw, "algorithm": "auto"})).method.step_size
+    uncoupled = f"median-pull:strength=0,step_size={step_size}"
+    assert errors({**raw, "algorithm": "local"}) == errors({**raw, "algorithm": uncoupled})
 
 
 @pytest.mark.parametrize(
@@ -95,7 +98,7 @@ def test_the_advice_on_a_network_names_the_baseline_that_a_study_uses(capsys):
 
     data = "--data synthetic:rows=30,features=4 --ranks 3"
     together = f"{data} --loss mlp:hidden=4 --rounds 4 --algorithm fedavg-gossip:step_size=0.1/t,steps=5"
-    command(f"run {together} -q --out together")
+    command(f"run {together} --no-baseline -q --out together")
     command(f"run {data} --loss mlp:hidden=4 --rounds 4 --algorithm local:step_size=0.1/t -q --out weak")
     advice = re.search(r"on the same data with (.*?)\. error", report("together"))[1]
     assert f"not trained as together is; a fairer one is {advice}." in report("weak together")

@@ -21,7 +21,7 @@ def test_the_online_error_stands_beside_that_of_the_streamed_baseline():
     assert cell["metric"] == "test_rmse"
     assert cell["online_error"] == pytest.approx(study.runs["online_error"].mean())
     assert cell["alone_online_error"] == pytest.approx(alone.runs["online_error"].mean())
-    assert f"Online error (MSE): auto {format_number(cell['online_error'])} (alone " in study.table()
+    assert f"Online error (MSE): auto (hedged-stream) {format_number(cell['online_error'])} (alone " in study.table()
 
 
 @pytest.mark.parametrize(("options", "is_best"), [({}, True), ({"features": "rbf:count=1200"}, False)])

@@ -61,7 +61,7 @@ def test_workers_are_added_only_if_each_has_room_for_the_largest_run(tmp_path, m
     monkeypatch.setattr(_workers, "_PROBE_SECONDS", 3600)
     started = []
     worker_class = _workers._Worker
-    monkeypatch.setattr(_workers, "_Worker", lambda: started.append(worker_class()) or started[-1])
+    monkeypatch.setattr(_workers, "_Worker", lambda turn: started.append(worker_class(turn)) or started[-1])
     [*_workers.compute_runs({key: {} for key in "abc"}, 2, fill_memory, memory=2 * RUN_BYTES)]
     assert len(started) == 1
     runs = {"a": {}, "b": {"meeting": str(tmp_path)}, "c": {"meeting": str(tmp_path)}}
@@ -80,7 +80,7 @@ def test_a_first_run_that_outlasts_the_probe_shows_its_memory_before_it_ends(tmp
             (tmp_path / "seen").touch()
         return wait(connections, 0.01)
 
-    monkeypatch.setattr(_workers, "_Worker", lambda: started.append(worker_class()) or started[-1])
+    monkeypatch.setattr(_workers, "_Worker", lambda turn: started.append(worker_class(turn)) or started[-1])
     monkeypatch.setattr(_workers, "wait", wait_and_count)
     monkeypatch.setattr(_workers, "monotonic", lambda: _workers._PROBE_SECONDS if looks else 0)
     runs = {key: {"folder": str(tmp_path)} for key in ("first", "second")}

@@ -19,7 +19,6 @@ from dmtl.data.split import is_training
 from dmtl.disclosure.blending import blend_exposed_rows
 from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
-from dmtl.disclosure.stream_blocks import BLOCK_FACTOR
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import get_column_name
@@ -186,6 +185,8 @@ class DisclosedRows(SplitRows):
                 notes.append(f"{self.get_label(rank)!r} {self.summary_notes[rank]}")
             # Blocks belong to 'hedged-stream', whereas they make another method differ from its paper.
             if self.config.stream and self.guards_models and self.config.algorithm["name"] != "hedged-stream":
+                from dmtl.disclosure.stream_blocks import BLOCK_FACTOR  # Only streams need that module.
+
                 notes.append(
                     f"{self.get_label(rank)!r} sends a new model only after each block of at least "
                     f"{BLOCK_FACTOR * self.pool.min_count} {self._units}, lest its messages show a row"

@@ -68,8 +68,10 @@ class MedianPull(Algorithm[State]):
     for good. Third, it must be no copy: along the rank's updates, it must lag at least 0.6 times as far as over a third
     of the neighbours.
     The cut holds for any messages, and a Byzantine minority cannot move the mean beyond honest votes. Neither bounds
-    the test error, or keeps out a backdoor. Against those, a classifier with the loss 'mlp' ends by removing from its
-    first layer the directions that its rows do not support, and refills them by a vote that takes every 25th round.
+    the test error, or keeps out a backdoor.
+
+    Against backdoors, a classifier with the loss 'mlp' ends by removing from its first layer the directions that its
+    rows do not support. It refills them by a vote that takes every 25th round.
 
     A negated network may predict well, so the first test also fails if the projection of a neighbour's weights on the
     rank's own is below 0.15 of them.

@@ -33,7 +33,8 @@ def test_a_negated_network_gets_no_trust_although_it_predicts_well(monkeypatch):
     def measure_trust():
         settings = {"data": "digits", "ranks": 5, "task": "mlp:hidden=32", "algorithm": "auto", "topology": "complete"}
         plan = dmtl.plan(dmtl.load(settings | {"byzantine": "4", "attack": "sign-flip"}))
-        return max(state.model.trust[-1] for state in run_nodes([plan.node(rank) for rank in range(5)], 6)[:4])
+        states = run_nodes([plan.node(rank) for rank in range(5)], 6)
+        return max(state.model.inner.trust[-1] for state in states[:4])
 
     assert measure_trust() == 0
     monkeypatch.setattr("dmtl.algorithms.auto.median_pull.pull_checks.MIN_PROJECTION", -np.inf)
@@ -45,10 +46,11 @@ def test_the_model_of_a_rank_has_been_trained_since_its_last_pull(private):
     settings = {"data": "digits", "ranks": 5, "task": "mlp:hidden=16", "algorithm": "auto", **private}
     plan = dmtl.plan(dmtl.load(settings))
     states = run_nodes([plan.node(rank) for rank in range(5)], 6)
-    pulled = [state for state in states if state.model.trust.any()]
+    models = [state.model if private else state.model.inner for state in states]  # The step against backdoors wraps it.
+    pulled = [(state, model) for state, model in zip(states, models, strict=True) if model.trust.any()]
     assert pulled
-    for state in pulled:
-        np.testing.assert_array_equal(state.x, state.model.cooperative.w if private else state.model.psi)
+    for state, model in pulled:
+        np.testing.assert_array_equal(state.x, model.cooperative.w if private else model.psi)
 
 
 @pytest.mark.parametrize("scale", [0.0, 0.3])
@@ -92,7 +94,8 @@ def test_a_neighbour_answers_for_the_rows_that_it_has_learnt_by_itself(first, la
 def test_honest_sites_with_two_classes_each_do_not_warn():
     sites = {"data": "digits", "ranks": 10, "test": 0.5, "partition": "shards", "topology": "random-regular:d=6"}
     plan = dmtl.plan(dmtl.load({**sites, "task": "mlp:hidden=32", "algorithm": "auto:step_size=0.015", "seed": 1}))
-    reports = [state.model.record.report() for state in run_nodes([plan.node(rank) for rank in range(10)], 60)]
+    states = run_nodes([plan.node(rank) for rank in range(10)], 60)
+    reports = [state.model.inner.record.report() for state in states]
     assert not any(report["doubted"] for report in reports)
     assert max(report["followed"] for report in reports) > 0.5
 
@@ -150,7 +153,7 @@ def test_a_rank_that_a_majority_has_misled_warns_and_undoes_harm(monkeypatch):
     def simulate():
         method = MedianPull(1, steps=6, step_size=0.003, checks=True, trust_majority=True)
         byzantine = dict.fromkeys(range(2, 6), "forge")
-        return dmtl.simulate("complete", make_sites(1)[:6], method, rounds=100, every=100, byzantine=byzantine)
+        return dmtl.simulate("complete", make_sites(1)[:6], method, rounds=200, every=200, byzantine=byzantine)
 
     with pytest.warns(UserWarning, match="at 2 of 2 ranks, most neighbours' models"):
         run = simulate()
