@@ -307,7 +307,8 @@ def test_large_counts_are_not_blamed_on_the_scale(tmp_path):
     assert not planned.data_warnings()
 
 
-def test_a_stored_tracker_of_unscaled_gradients_goes_on_with_the_steps_that_made_it(table):
+def test_a_stored_tracker_of_unscaled_gradients_goes_on_with_the_steps_that_made_it(table, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     options = ("--data", table()["data"], "--algorithm", "local-tracking", "--no-baseline")
     with take_plain_steps():
         for rounds in ("5", "12"):
