@@ -78,8 +78,9 @@ class WeightedPart(NamedTuple):
 
 def select_rows(part: Part, rows: Any) -> Part:
     """Return the ``rows`` of a part, given as indices, a mask or a slice, with their weights and offsets."""
+    targets: Any = part.y
     # The rows of a batch of ranks answer for any attribute, so the class is asked. PyTorch's own copy would wait.
-    if hasattr(type(part.y), "is_cuda") and part.y.is_cuda and type(rows) is np.ndarray:
+    if hasattr(type(targets), "is_cuda") and targets.is_cuda and type(rows) is np.ndarray:
         rows = upload(np.flatnonzero(rows) if rows.dtype == np.bool_ else rows, part.y.device)
     return type(part)._make(None if column is None else column[rows] for column in part)
 
