@@ -64,7 +64,7 @@ class Support:
         layer = next(iter(task.layers.values()))
         self._features, self._units = layer.shape[0] - 1, layer.shape[1]
         self.weights = slice(0, self._features * self._units)
-        """The place of the first layer's weights in a model. Its biases follow."""
+        """The indices of the first layer's weights in a model. Its biases follow."""
 
     @cached_property
     def _spectrum(self) -> tuple[Vec, Mat, Vec]:
@@ -157,13 +157,13 @@ class Pruned(Wrapped[State]):
         """
         from dmtl.algorithms.auto.median_pull.vote import compute_vote, count_minority  # Other runs need not load it.
 
-        place = self.support.weights
-        own_weights = inbox.rows[0][0, place]
+        first_layer = self.support.weights
+        own_weights = inbox.rows[0][0, first_layer]
         is_present = inbox.valid & (view.weights[1:] > 0)
         minority = count_minority(view.weights)
         if is_present.sum() <= minority:
             return last_vote
-        others = inbox.messages[:, 0, place]
+        others = inbox.messages[:, 0, first_layer]
         return own_weights + compute_vote(own_weights, others, is_present, is_present * 1.0, minority, False)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:

@@ -55,8 +55,8 @@ def _keep_first_entries(entries: Any, is_symmetric: bool) -> Any:
     if is_symmetric:  # An entry and its mirror image are one link.
         _, first, inverse = np.unique(np.sort(coordinates, axis=0), axis=1, return_index=True, return_inverse=True)
         entries.data = entries.data[first][inverse.ravel()]
-    kept = np.unique(coordinates, axis=1, return_index=True)[1]
-    return type(entries)((entries.data[kept], tuple(coordinates[:, kept])), entries.shape).tocsr()
+    first_indices = np.unique(coordinates, axis=1, return_index=True)[1]
+    return type(entries)((entries.data[first_indices], tuple(coordinates[:, first_indices])), entries.shape).tocsr()
 
 
 def read_matrix(names: list[str], matrix: Mat, directed: bool | None) -> Any:

@@ -30,9 +30,9 @@ def _describe_graph(plan: Plan) -> str:
     if plan.config.time_varying:
         return f"{size:,} ranks whose neighbours change from round to round"
     degrees = plan.topology.mixing.links.degree
-    fewest, most = int(degrees.min()), int(degrees.max())
-    count = f"{most:,}" if fewest == most else f"{fewest:,} to {most:,}"
-    neighbours = f"{count} neighbour" if fewest == most == 1 else f"{count} neighbours"
+    min_degree, max_degree = int(degrees.min()), int(degrees.max())
+    count = f"{max_degree:,}" if min_degree == max_degree else f"{min_degree:,} to {max_degree:,}"
+    neighbours = f"{count} neighbour" if min_degree == max_degree == 1 else f"{count} neighbours"
     if plan.topology.directed:
         return f"{size:,} ranks that receive from {neighbours} each"
     return f"{size:,} ranks with {neighbours} each"
