@@ -1,6 +1,7 @@
 """An empty subclass of a component gives the bits of its parent, and a changed one inherits only its defaults."""
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 import pandas as pd
@@ -28,6 +29,10 @@ CONDITIONS = {
     "compression": {"compressor": "top-k:0.5"},
     "attack": {"byzantine": 1, "screen": "auto", "twin": False},
 }
+
+
+class Model(NamedTuple):
+    x: np.ndarray
 
 
 def make_pair(label, kind="algorithm"):
@@ -156,6 +161,33 @@ def test_a_method_that_changes_what_it_does_with_the_screens_result_loses_the_sc
     assert parent.guarantee
     assert (changed.guarantee, declared.guarantee) == ("", parent.guarantee)
     assert "'Extrapolating' changes the update of 'diffusion'" in changed.weakness
+
+
+@pytest.mark.parametrize("screen", ["median", "step-clipping", "gate-cap-anchor", "auto"])
+def test_a_method_without_a_built_in_parent_has_its_screens_bound_only_if_it_declares_so(screen):
+    class Extrapolating(dmtl.Algorithm):
+        def init(self, x0, task, view):
+            return Model(x0)
+
+        def step(self, state, inbox, mix, task, view):
+            return Model(3 * mix() - 2 * state.x - 0.1 * task.grad(state.x))
+
+    class Descent(Extrapolating):
+        _amplifies = False
+
+        def step(self, state, inbox, mix, task, view):
+            return Model(mix() - 0.1 * task.grad(state.x))
+
+    class Changed(Descent):
+        step = Extrapolating.step
+
+    settings = {"data": CLASSES, "screen": screen, "byzantine": 1, "personalise": False}
+    undeclared, declared, changed = (plan(algorithm=cls(), **settings) for cls in (Extrapolating, Descent, Changed))
+    assert declared.guarantee
+    assert (undeclared.guarantee, changed.guarantee) == ("", "")
+    assert any("unless it declares _amplifies = False" in warning for warning in undeclared.warnings)
+    assert "'Changed' changes the update of 'Descent'" in changed.weakness
+    assert undeclared.config.screen == declared.config.screen
 
 
 def test_a_screen_inherits_a_guarantee_only_with_the_update_or_a_declaration():

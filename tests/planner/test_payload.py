@@ -40,6 +40,8 @@ class Sharing(dmtl.Algorithm):
 
     content: str = "gradient"
 
+    _amplifies = False
+
     def message_shape(self, task):
         return 1 + (self.content == "both"), task.dim
 

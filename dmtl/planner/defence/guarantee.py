@@ -22,7 +22,8 @@ bounded amount. For regression the growth can be exponential, in directions that
 not proved.
 
 A subclass of a method or a screen keeps these claims only if it keeps the update, or declares them again; see
-``core.inheritance``. The last step of personalising needs neither.
+``core.inheritance``. A user's method may step beyond the result of its screen, so it has the screen's claim only if it
+declares ``_amplifies = False``. The last step of personalising needs no declaration.
 
 Missing messages change none of this; see ``core._vacancies``. On a time-varying graph the screen must withstand the
 attackers in every possible draw of the links; see ``find_capacity_in_draws``.
@@ -38,7 +39,7 @@ import numpy as np
 
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
-from dmtl.core.inheritance import is_declared
+from dmtl.core.inheritance import is_builtin, is_declared
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.inputs.kinds import Change, Kind, add_brief, add_remedy, find_kind, tag_sentence
@@ -162,8 +163,10 @@ def confirm_guarantee(plan: Plan, guarantee: Guarantee) -> Guarantee:
         name = plan.config.algorithm["name"].rpartition(":")[2]
         return _deny_guarantee(f"{name!r} reads single messages, and a screen bounds only its own aggregate")
     rests_on_screen = guarantee.bound and guarantee.holds_per_round
-    if rests_on_screen and (weakness := _describe_lost_claim("algorithm", plan.method, "_amplifies")):
-        return _deny_guarantee(weakness)
+    if rests_on_screen and not is_declared(type(plan.method), "_amplifies"):
+        name = type(plan.method).__name__
+        undeclared = f"{name!r} may amplify what passes the screen, unless it declares _amplifies = False"
+        return _deny_guarantee(_describe_lost_claim("algorithm", plan.method, "_amplifies") or undeclared)
     return guarantee
 
 
@@ -200,11 +203,16 @@ def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
 
 
 def _describe_lost_claim(kind: str, component: object, member: str) -> str:
-    """Return a weakness if a subclass changes a built-in update and does not declare this ``member`` again."""
-    parent = find_builtin(kind, component)
-    if not parent or is_declared(type(component), member):
+    """Return a weakness if a subclass changes its parent's update and does not declare this ``member`` again.
+
+    The parent is a built-in component, or a class of the user that declares the member.
+    """
+    cls = type(component)
+    declaring_names = (base.__name__ for base in cls.__mro__ if not is_builtin(base) and member in vars(base))
+    parent = find_builtin(kind, component) or next(declaring_names, "")
+    if not parent or is_declared(cls, member):
         return ""
-    return f"{type(component).__name__!r} changes the update of {parent!r}, and so does not inherit its bound"
+    return f"{cls.__name__!r} changes the update of {parent!r}, and so does not inherit its bound"
 
 
 def _deny_guarantee(weakness: str) -> Guarantee:
