@@ -89,6 +89,11 @@ def test_the_last_lines_of_a_harmed_network_name_the_way_out(options, is_advised
     assert " ".join(done.stderr.split()).count("--algorithm auto") == is_advised
 
 
+def test_the_default_for_networks_is_not_advised_to_try_itself():
+    assert "--algorithm auto" in advise(task="mlp", data="digits", algorithm="diffusion")
+    assert "--algorithm auto" not in advise(task="mlp", data="digits", algorithm="auto")
+
+
 def advise(**settings):
     run = dmtl.plan(dmtl.load({"ranks": 4, **settings}))
     return advise_if_worse_than_alone(msgspec.to_builtins(run.config), bool(run.byzantine), False)

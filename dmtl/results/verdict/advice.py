@@ -20,6 +20,8 @@ from dmtl.settings.registry import BUILTIN, find_component
 ATTACK_AS_CAUSE = "The attack is the cause, unless a run without Byzantine ranks does the same."
 SHORTER_STEPS = "Lower the step size, the momentum or the strength."
 OBSTACLES_TO_TUNING = ("tune", "stream", "compressor", "time_varying", "splits", "join", "link")
+_BEST_METHODS = ("mixed-model", "empirical-bayes", "hedged-stream", "median-pull")
+"""The methods that any advice would lead back to."""
 _ONE_MODEL_METHODS = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
 
 
@@ -30,7 +32,7 @@ def advise_if_worse_than_alone(
 
     ``config`` holds the stored settings of the run. The result is empty if no remedy is known.
     """
-    if config.get("algorithm", {}).get("name") in ("mixed-model", "empirical-bayes", "hedged-stream"):
+    if config.get("algorithm", {}).get("name") in _BEST_METHODS:
         return ""
     if has_epsilon(config.get("algorithm", {})):
         remedy = "--screen auto" if is_attacked and not is_screened else "another step_size, clip or strength"
@@ -46,6 +48,14 @@ def advise_if_worse_than_alone(
     if "--algorithm auto" not in advice:
         advice = f"{advice} For the best models, try --algorithm auto.".lstrip()
     return advice if is_attacked else f"{advice} If no summary may leave a site, try --algorithm empirical-bayes."
+
+
+def advise_if_unconverged(config: Mapping[str, Any], is_directed: bool) -> str:
+    """Return what may help, besides more rounds, a run without attack that loses to learning alone and has not settled.
+
+    More rounds rarely let one network suit all tasks, and a learnt strength converges in far fewer rounds.
+    """
+    return advise_on_neural_network(config) or ("" if is_directed else advise_on_strength(config))
 
 
 def advise_on_growth(config: Mapping[str, Any], outnumbered: str = "") -> str:

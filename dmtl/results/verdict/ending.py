@@ -68,7 +68,7 @@ from dmtl.results.storage.sites import (
     list_site_warnings,
     name_sites,
 )
-from dmtl.results.verdict.advice import advise_if_worse_than_alone, advise_on_neural_network, advise_on_strength
+from dmtl.results.verdict.advice import advise_if_unconverged, advise_if_worse_than_alone, advise_on_neural_network
 from dmtl.results.verdict.method_advice import advise_on_clusters, advise_on_disagreement, advise_on_overfitting
 from dmtl.results.verdict.metrics import TEST_SETTINGS, describe_loss_rise, get_test_setting
 
@@ -219,8 +219,8 @@ def read_ending(
         # A method that has not converged cannot be blamed yet, but no number of rounds replaces a defence.
         if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
             advice = advise_if_worse_than_alone(config, bool(byzantine), is_screened, is_directed) or advice
-        elif not (is_directed or byzantine):  # A learnt strength also converges in far fewer rounds.
-            advice = f"{advice} {advise_on_strength(config)}".strip()
+        elif not byzantine:
+            advice = f"{advice} {advise_if_unconverged(config, is_directed)}".strip()
     if is_complete := len(last_evaluations) == ranks:
         evaluations = list(last_evaluations.values())
         baselines = [read_baseline_metrics(first_evaluations.get(rank, {})) for rank in last_evaluations]
@@ -239,8 +239,7 @@ def read_ending(
         and 0 < (interval := 2 * config["rounds"] // 3) < config.get("eval_every", 0)
     ):
         advice = f"convergence was not judged, which needs --eval-every {interval} or less. {advice}".strip()
-    is_unconverged_loser = is_worse_than_alone and not byzantine and bool(ending.falling or ending.unconverged)
-    if is_worse_than_baseline or is_unconverged_loser:  # More rounds rarely let one network suit all tasks.
+    if is_worse_than_baseline:
         advice = f"{advice} {advise_on_neural_network(config)}".strip()
     if successes := [event["backdoor_success"] for event in last_evaluations.values() if "backdoor_success" in event]:
         error_line += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
