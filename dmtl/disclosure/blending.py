@@ -5,7 +5,8 @@ Theory of operation
 The models of many rounds determine a site's sums of products, so these sums must single out no unit. The exposed units
 are divided into *cells* of ``min_count`` units or more, and each row gets the mean features of its cell. The means of
 the columns stay as they are, and least squares stays unbiased. Taking units out of the rest may expose further ones.
-A cell is also large enough that no unit dominates its mean by having most of its rows.
+A cell is also large enough that no unit dominates its mean by having most of its rows. A unit that dominates a sum
+by an extreme number is exposed too; see ``dominance``.
 
 At a small site that can take most units. It then leaves out the columns in which the fewest units stand out, by making
 them constant, until the rest can be hidden. This always ends: without any column, no feature is sent.
@@ -13,12 +14,13 @@ them constant, until the rest can be hidden. This always ends: without any colum
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.types import Mask, Mat
+from dmtl.disclosure.dominance import find_dominant_rows
 from dmtl.disclosure.exposure import (
     Groups,
     count_units,
@@ -43,11 +45,17 @@ class BlendedRows(NamedTuple):
 
 
 def blend_exposed_rows(
-    x: Mat, targets: Mat, min_count: int, rng: np.random.Generator, groups: Groups = None
+    x: Mat,
+    targets: Mat,
+    min_count: int,
+    rng: np.random.Generator,
+    groups: Groups = None,
+    extremes: Literal["none", "features", "all"] = "features",
 ) -> BlendedRows:
     """Return ``x`` (m, p), changed so that its sums of products single out no unit.
 
-    ``targets`` (m, c) are the target or the indicators of the classes.
+    ``targets`` (m, c) are the target or the indicators of the classes. ``extremes`` says in which columns the
+    units with an extreme number are blended too.
     """
     units = number_units(groups, len(x))
     order = rng.permutation(units.max(initial=-1) + 1)
@@ -56,10 +64,12 @@ def blend_exposed_rows(
     has_rare_target = _choose_units(targets, groups, order, min_count, len(order))
     assert has_rare_target is not None
     max_units = max(len(order) // 2, 2 * min_count, int(has_rare_target.sum()))
-    while (
-        is_blended := _choose_units(np.hstack((x[:, ~is_left_out], targets)), groups, order, min_count, max_units)
-    ) is None:
+    while True:
         kept_x = x[:, ~is_left_out]
+        extreme_count = {"none": 0, "features": kept_x.shape[1], "all": kept_x.shape[1] + targets.shape[1]}[extremes]
+        is_blended = _choose_units(np.hstack((kept_x, targets)), groups, order, min_count, max_units, extreme_count)
+        if is_blended is not None:
+            break
         counts = count_units(mark_deviations(kept_x, kept_x), groups)
         counts[counts == 0] = len(x) + 1  # A constant column shows nothing.
         is_left_out[~is_left_out] = find_rare_columns(kept_x, groups, min_count) | (counts == counts.min())
@@ -93,8 +103,13 @@ def _choose_constant(column: Mat, groups: Groups, min_count: int) -> float:
     return float(column[is_usual].mean()) if is_usual.any() else 0.0
 
 
-def _choose_units(table: Mat, groups: Groups, order: NDArray[np.int64], min_count: int, max_units: int) -> Mask | None:
+def _choose_units(
+    table: Mat, groups: Groups, order: NDArray[np.int64], min_count: int, max_units: int, extreme_count: int = 0
+) -> Mask | None:
     """Return the units that must be blended, or None if they exceed ``max_units``. ``order`` chooses companions.
+
+    Units that dominate the first ``extreme_count`` columns are blended too. They do not count against ``max_units``,
+    since leaving out rare columns would not spare them.
 
     Where the columns are about as many as the rows, some combination marks each row, and none stands out. So the second
     attempt looks only at combinations of indicators, such as the sum that marks a level without a feature. With as
@@ -109,13 +124,15 @@ def _choose_units(table: Mat, groups: Groups, order: NDArray[np.int64], min_coun
 
     for is_combined in (np.ones_like(is_indicator), is_indicator):
         is_blended = np.zeros(len(order), np.bool_)
-        while is_blended.sum() <= max_units:
+        limit = max_units
+        while is_blended.sum() <= limit:
             is_rest = ~is_blended[units]
-            is_exposed = _find_exposed(
-                table[is_rest], is_combined, None if groups is None else units[is_rest], min_count
-            )
-            if is_exposed.any():
+            rest_groups = None if groups is None else units[is_rest]
+            if (is_exposed := _find_exposed(table[is_rest], is_combined, rest_groups, min_count)).any():
                 is_blended[units[is_rest][is_exposed]] = True
+            elif (is_exposed := find_dominant_rows(table[is_rest, :extreme_count], rest_groups, min_count)).any():
+                is_blended[units[is_rest][is_exposed]] = True
+                limit += min_count * len(np.unique(units[is_rest][is_exposed]))
             elif is_dominated(sizes[is_blended], min_count) and not is_blended.all():
                 others = order[~is_blended[order]]
                 is_blended[others[np.abs(sizes[others] - sizes[is_blended].max()).argmin()]] = True

@@ -21,7 +21,7 @@ Groups = NDArray[np.int64] | None
 
 _MAX_RESIDUAL = 1e-6
 """A combination of columns marks some rows if the others have less than this share of its sum of squares."""
-_MIN_COVER = 0.25
+MIN_COVER = 0.25
 """The other terms of a sum must have this share of the largest one's square. They then blur it by half its size."""
 
 
@@ -62,7 +62,7 @@ def is_dominated(sizes: NDArray[Any], min_count: int) -> bool:
     The ``min_count`` - 1 largest terms do not count as cover, as in the p % rule for tables of magnitudes.
     """
     squares = np.sort(np.square(sizes))[::-1]
-    return bool(len(squares)) and not squares[min_count - 1 :].sum() > _MIN_COVER * squares[0]
+    return bool(len(squares)) and not squares[min_count - 1 :].sum() > MIN_COVER * squares[0]
 
 
 def mark_whole_units(rows: Mask, groups: Groups) -> Mask:

@@ -6,10 +6,12 @@ A site divides its training rows into disjoint cells, and each sum that it sends
 in any cell, as ``exposure`` defines it, and so none is rare in a sum or a difference. The cells are the complete
 and the incomplete rows of each fold, and the *private* rows. These are in no summary, but the site's own model learns
 from them. The means and variances cover them, so further rows join them until no column with a sent mean is rare there,
-and no group has so many of the private rows that it dominates their mean.
+and no group has so many of the private rows that it dominates their mean. A unit that dominates the sums of the
+features by an extreme number is private too; see ``dominance``.
 
 Rows become private for their features alone, which leaves a regression unbiased. To leave out a site's only two deaths
 would report a site without deaths, so a site with a rare target or class hides all its targets; see ``count_ranges``.
+For the same reason an extreme target stays in the summary; see ``extreme_targets``.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from dataclasses import dataclass, replace
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import Mask, Mat
+from dmtl.core.arrays import Mask, Mat, Vec
+from dmtl.disclosure.dominance import find_dominant_rows
 from dmtl.disclosure.exposure import (
     Groups,
     count_units,
@@ -56,6 +59,8 @@ class SummedRows:
     has_rare_target: bool = False
     is_nested: bool = True
     """Whether the model gives each of the ``groups`` an intercept."""
+    covered_rows: tuple[Mat, Vec] | None = None
+    """The model's features and targets as they are summed, if they were changed to hide an extreme target."""
 
     @property
     def has_weights_by_size(self) -> bool:
@@ -64,16 +69,26 @@ class SummedRows:
             return False
         return bool(np.ptp(np.unique(self.groups[self.is_shared], return_counts=True)[1]))
 
+    def list_cells(self) -> list[Mask]:
+        """Return the shared rows that are complete, and any others, as far as separate summaries tell them apart."""
+        if self.is_incomplete is None:
+            return [self.is_shared]
+        return [
+            cell for cell in (self.is_shared & ~self.is_incomplete, self.is_shared & self.is_incomplete) if cell.any()
+        ]
+
     def find_exposed(self, rows: Mask, with_targets: bool = True, is_whole_sum: bool = True) -> Mask:
         """Return those of some ``rows`` (m,) that their sums would single out, by a column or a combination of them.
 
-        Combinations count only if these rows are a whole sum that others can compute.
+        Combinations and extreme features count only if these rows are a whole sum that others can compute.
         """
         columns = np.hstack((self.features[rows], self.targets[rows])) if with_targets else self.features[rows]
         is_exposed = np.zeros_like(rows)
         is_exposed[rows] = find_rare_cells(columns, self._get_groups(rows), self.min_count).any(axis=1)
         if is_whole_sum and rows.any() and not is_exposed.any():
-            is_exposed[rows] = find_marked_rows(columns, self.min_count, self._get_groups(rows))
+            is_exposed[rows] = find_dominant_rows(self.features[rows], self._get_groups(rows), self.min_count)
+            if not is_exposed.any():
+                is_exposed[rows] = find_marked_rows(columns, self.min_count, self._get_groups(rows))
         if self.groups is not None and self.is_nested and not is_exposed.any():
             # The passes of a nested fit show the sums over the groups of each size, and so over those of one row.
             labels, sizes = np.unique(self.groups[rows], return_counts=True)
@@ -86,6 +101,9 @@ class SummedRows:
         """Return the rows that a fold would single out, alone or together with the summary of the complete rows."""
         rows = is_in_fold & self.is_shared
         is_exposed = self.find_exposed(rows)
+        if self.targets.shape[1] == 1 and not is_exposed.any():  # Classes have no extreme values.
+            table = np.hstack((self.features[rows], self.targets[rows]))
+            is_exposed[rows] = find_dominant_rows(table, self._get_groups(rows), self.min_count)
         if self.is_incomplete is not None and (is_incomplete := self.is_incomplete & self.is_shared).any():
             for cell in (rows & is_incomplete, rows & ~is_incomplete):
                 is_exposed |= self.find_exposed(cell, is_whole_sum=False)
@@ -137,7 +155,7 @@ class SummedRows:
             return bool(find_rare_columns(all_measured[~is_shared], self._get_groups(~is_shared), self.min_count).any())
 
         while count_units(is_shared & ~is_incomplete, self.groups) >= min_size:
-            cells = [cell for cell in (is_shared & ~is_incomplete, is_shared & is_incomplete) if cell.any()]
+            cells = replace(self, is_shared=is_shared).list_cells()
             # Dropping incomplete rows only if they had one or two events would select them on their outcome.
             is_event = mark_deviations(self.targets[cells[0]], self.targets[cells[0]])
             events = count_units(is_event, self._get_groups(cells[0])).min()

@@ -28,6 +28,10 @@ def blur_weights(rows: Observations, model: Vec) -> Observations:
 
 def draw_secret_factors(count: int, *secrets: NDArray[Any]) -> Vec:
     """Return so many random factors near 1, which differ whenever one of the ``secrets`` does."""
+    return make_secret_rng(*secrets).uniform(1 - WEIGHT_BLUR, 1 + WEIGHT_BLUR, count)
+
+
+def make_secret_rng(*secrets: NDArray[Any]) -> np.random.Generator:
+    """Return a random generator that only somebody who knows all the ``secrets`` can repeat."""
     secret = np.concatenate([array.ravel() for array in secrets]).round(6) + 0.0  # Adding 0 makes -0 and 0 the same.
-    rng = np.random.default_rng(int.from_bytes(sha256(secret.tobytes()).digest()))
-    return rng.uniform(1 - WEIGHT_BLUR, 1 + WEIGHT_BLUR, count)
+    return np.random.default_rng(int.from_bytes(sha256(secret.tobytes()).digest()))

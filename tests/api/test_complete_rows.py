@@ -91,7 +91,9 @@ def test_a_site_with_one_gap_keeps_that_row_and_four_others_out_of_all_its_summa
     config = dmtl.Config(data=f"{data},target=y,missing=mean", test=0.0, algorithm="auto:validation_folds=5")
     whole, complete, *folds = dmtl.plan(config).node(0).algorithm.session.compute_first_summaries(0)
     assert whole.rows == complete.rows == 55
-    assert sum(whole.rows - fold.rows for fold in folds) == 55
+    distinct_folds = {fold.linear.tobytes(): fold for fold in folds}.values()  # A dominated fold joins another.
+    assert len(distinct_folds) >= 4
+    assert sum(whole.rows - fold.rows for fold in distinct_folds) == 55
     assert min(whole.rows - fold.rows for fold in folds) >= 9
 
 

@@ -79,7 +79,8 @@ def test_sums_single_out_no_patient_by_the_number_of_visits_under_a_minimum_coun
     table = draw_visits(11, columns=2, sites=2).assign(test=0)
     for site, rows in table[(table.patient % 1000 == 0) | ~table.patient.duplicated()].groupby("site"):
         rows.drop(columns=["site", "test"]).to_csv(tmp_path / f"{site}.csv", index=False)
-    run = plan(parse_config({"data": f"{tmp_path},group=patient,min_count={min_count}", "test": 0}))
+    data = f"{tmp_path},group=patient,min_count={min_count}"
+    run = plan(parse_config({"data": data, "test": 0, "algorithm": "mixed-model"}))
     weights = run.task.build(run.dataset(0)).parts.train.weights
     assert weights.min() < 0.7
     assert len({*weights}) == (2 if min_count == 1 else 1)

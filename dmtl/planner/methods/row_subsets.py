@@ -35,7 +35,7 @@ from dmtl.disclosure.private_rows import Labels, SummedRows
 from dmtl.disclosure.secret_weights import draw_secret_factors
 from dmtl.planner.checked_run import Plan, get_datasets, get_tasks
 from dmtl.planner.methods.folds import assign_folds
-from dmtl.planner.methods.summed_rows import align_to_rows, choose_fold_rows, list_training_rows
+from dmtl.planner.methods.summed_rows import align_to_rows, choose_fold_rows, get_summed_data, list_training_rows
 from dmtl.stats.mixed.own_task import OwnTask, make_own_tasks, make_tasks_from_sums
 from dmtl.stats.mixed.pooled import fit_pooled
 from dmtl.stats.mixed.summary import Design, summarise_least_squares
@@ -57,18 +57,19 @@ def make_subsets(
             for subset in (full_subset, *fold_subsets):
                 subset.substitutes[rank] = task
             continue
-        if not site.is_shared.all():
-            full_subset.substitutes |= _make_tasks(plan, {rank: site.is_shared}, design)
+        is_covered = site.covered_rows is not None
+        if is_covered or not site.is_shared.all():
+            full_subset.substitutes |= _make_tasks(plan, {rank: site.is_shared}, design, summed_rows)
         has_secret_weights = design.has_noise and site.has_weights_by_size
         for fold, rows in enumerate(choose_fold_rows(plan, rank, site, folds, fold_count) if fold_count else ()):
             if not rows.any():
                 fold_subsets[fold].substitutes[rank] = None
             elif has_secret_weights:
-                fold_subsets[fold].substitutes[rank] = _make_task_with_secret_weights(plan, rank, rows, design)
-            elif not np.array_equal(
+                fold_subsets[fold].substitutes[rank] = _make_task_with_secret_weights(plan, rank, site, rows, design)
+            elif is_covered or not np.array_equal(
                 rows, align_to_rows(plan, rank, folds[list_training_rows(plan, rank)], len(rows)) != fold
             ):
-                fold_subsets[fold].substitutes |= _make_tasks(plan, {rank: rows}, design)
+                fold_subsets[fold].substitutes |= _make_tasks(plan, {rank: rows}, design, summed_rows)
     complete_subsets = [_make_complete_subset(plan, full_subset, summed_rows)] if needs_complete_rows else []
     return [full_subset, *complete_subsets, *fold_subsets]
 
@@ -83,18 +84,23 @@ def _hide_targets(plan: Plan, rank: int, is_shared: Mask, design: Design) -> Own
     return replace(make_own_tasks([task], design)[0], count_ranges=ranges)
 
 
-def _make_tasks(plan: Plan, rows: Mapping[int, Mask], design: Design) -> dict[int, OwnTask]:
-    """Return the local task of some training ``rows`` of each of these ranks."""
-    tasks: list[Any] = [plan.task.build(_take_rows(plan.dataset(rank), mask, ~mask)) for rank, mask in rows.items()]
+def _make_tasks(
+    plan: Plan, rows: Mapping[int, Mask], design: Design, summed_rows: Mapping[int, SummedRows]
+) -> dict[int, OwnTask]:
+    """Return the local task of some training ``rows`` of each of these ranks, as its summaries may see them."""
+    tasks: list[Any] = [
+        plan.task.build(_take_rows(get_summed_data(plan, rank, summed_rows.get(rank)), mask, ~mask))
+        for rank, mask in rows.items()
+    ]
     return dict(zip(rows, make_own_tasks(tasks, design), strict=True)) if tasks else {}
 
 
-def _make_task_with_secret_weights(plan: Plan, rank: int, rows: Mask, design: Design) -> OwnTask:
+def _make_task_with_secret_weights(plan: Plan, rank: int, site: SummedRows, rows: Mask, design: Design) -> OwnTask:
     """Return the local task of some training ``rows`` of least squares, with secret changes of their weights.
 
     Each fold weighs the sizes of groups differently, so exact sums would single out a group of an unusual size.
     """
-    data = _take_rows(plan.dataset(rank), rows, ~rows)
+    data = _take_rows(get_summed_data(plan, rank, site), rows, ~rows)
     weights = data.weights or RowValues(*(np.ones_like(y) for y in (data.y, data.held_y, data.test_y)))
     factors = draw_secret_factors(len(data.y), to_dense(data.x, "a summary"), data.y)
     task: Any = plan.task.build(replace(data, weights=weights._replace(train=weights.train * factors)))
@@ -121,7 +127,7 @@ def _make_complete_subset(plan: Plan, full_subset: Subset, summed_rows: Mapping[
             complete_rows[rank] = is_complete
         else:
             subset.substitutes[rank] = None
-    subset.own_tasks |= _make_tasks(plan, complete_rows, design)
+    subset.own_tasks |= _make_tasks(plan, complete_rows, design, summed_rows)
     return subset
 
 

@@ -8,11 +8,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mask
 from dmtl.core.random import Purpose, make_rng
+from dmtl.data.pool import Dataset
 from dmtl.data.sparse import to_dense
 from dmtl.data.split import is_training
 from dmtl.disclosure.exposure import code_targets
+from dmtl.disclosure.extreme_targets import add_covering_noise, blend_extreme_counts
 from dmtl.disclosure.gate import Gate
 from dmtl.disclosure.private_rows import Labels, SummedRows
 from dmtl.planner.checked_run import Plan, get_datasets
@@ -55,7 +58,34 @@ def _choose(plan: Plan, rank: int, feature_count: int, needs_complete_rows: bool
     arguments = (raw_x[:, ~is_withheld[:-1]], measured_target, min_size, rng.permutation(size))
     is_incomplete = np.isnan(raw_x).any(axis=1) if needs_complete_rows else np.zeros(size, np.bool_)
     summed_rows = replace(rows, is_incomplete=is_incomplete).leave_out_exposed(*arguments)
-    return summed_rows or (rows.leave_out_exposed(*arguments) if is_incomplete.any() else None)
+    summed_rows = summed_rows or (rows.leave_out_exposed(*arguments) if is_incomplete.any() else None)
+    if summed_rows is None or summed_rows.has_rare_target or pool.classes:
+        return summed_rows
+    return _cover_extreme_targets(summed_rows, data, (plan.config.task or {}).get("name") in COUNT_LOSSES)
+
+
+def _cover_extreme_targets(site: SummedRows, data: Dataset, has_counts: bool) -> SummedRows:
+    """Return the rows of a site, with the changes that hide those whose numbers or counts dominate a summary."""
+    true_x = site.features[:, : data.x.shape[1]]
+    true_y = site.targets[:, 0]
+    x, y = true_x.copy(), true_y.copy()
+    for cell in site.list_cells():
+        groups = None if site.groups is None else site.groups[cell]
+        if has_counts:
+            exposure = data.exposure.train[cell] if data.exposure else 1.0
+            x[cell] = blend_extreme_counts(x[cell], y[cell], exposure, groups, site.min_count)
+        else:
+            y[cell] = add_covering_noise(x[cell], y[cell], groups, site.min_count)
+    return site if np.array_equal(x, true_x) and np.array_equal(y, true_y) else replace(site, covered_rows=(x, y))
+
+
+def get_summed_data(plan: Plan, rank: int, site: SummedRows | None) -> Dataset:
+    """Return a rank's data as they enter its summaries, but with the private rows."""
+    data = plan.dataset(rank)
+    if site is None or site.covered_rows is None:
+        return data
+    x, y = site.covered_rows
+    return replace(data, x=x.astype(data.x.dtype), y=y.astype(data.y.dtype))
 
 
 def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fold_count: int) -> list[Mask]:
@@ -66,6 +96,8 @@ def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fol
     min_size = Gate(site.min_count).count_required_rows(plan.dataset(rank).x.shape[1] + 1)
     rng = make_rng(plan.config.seed, Purpose.PARTITION, round=2)
     count = max(min(len(labels), len(np.unique(units[site.is_shared])) // min_size), 1)  # Other folds are merged.
+    if site.covered_rows is not None:  # Only all rows together cover the extreme target.
+        count = 1
     while count > 1 and (cells := site.repair_folds(parts % count, units, min_size, rng)) is None:
         count -= 1
     cell_of_row = cells[units] if count > 1 and cells is not None else 0

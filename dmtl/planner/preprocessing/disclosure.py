@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, cached_property, partial
+from typing import Literal
 
 import numpy as np
 
-from dmtl.core._observations import LINEAR_LOSSES
+from dmtl.core._observations import COUNT_LOSSES, LINEAR_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec
@@ -17,6 +18,7 @@ from dmtl.data.scale import Statistics
 from dmtl.data.sparse import is_sparse
 from dmtl.data.split import is_training
 from dmtl.disclosure.blending import blend_exposed_rows
+from dmtl.disclosure.dominance import clip_dominant_cells
 from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
 from dmtl.inputs.advice import advise
@@ -132,15 +134,26 @@ class DisclosedRows(SplitRows):
 
     def _blend_exposed_rows(self, data: Dataset, rank: int, features: Callable[[Mat], Mat] | None) -> Dataset:
         """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
-        if is_sparse(data.x) or (self.config.task or {}).get("name") not in (*LINEAR_LOSSES, "hinge"):
+        loss = (self.config.task or {}).get("name")
+        if is_sparse(data.x) or loss not in (*LINEAR_LOSSES, "hinge"):
             return data
+        true_data = data
+        groups, min_count = data.stated_groups, self.pool.min_count
+        extremes: Literal["none", "features", "all"] = "features"
+        if self.config.stream:  # Its sender skips such rows, and it is scored on the true ones.
+            extremes = "none"
+        elif loss != "least-squares":
+            data = self._cap_extreme_numbers(data, loss in COUNT_LOSSES)
+        elif not data.classes:
+            extremes = "all"
         targets = code_targets(data.y, data.classes)
         rng = make_rng(self.config.seed, Purpose.PARTITION, round=2)
-        x, cells, is_left_out = blend_exposed_rows(data.x, targets, self.pool.min_count, rng, data.stated_groups)
+        x, cells, is_left_out = blend_exposed_rows(data.x, targets, min_count, rng, groups, extremes)
         is_blended = (cells >= 0) & (x != data.x)[:, ~is_left_out].any(axis=1)
-        if self.sends_models and (is_blended.any() or is_left_out.any()):
-            self.summary_notes[rank] = self._describe_blending(int(is_blended.sum()), is_left_out)
-        if (self.config.task or {}).get("name") != "least-squares" or data.classes or self.config.stream:
+        capped_count = int(np.count_nonzero((data.x != true_data.x).any(axis=1)))
+        if self.sends_models and (is_blended.any() or is_left_out.any() or capped_count):
+            self.summary_notes[rank] = self._describe_blending(int(is_blended.sum()), is_left_out, capped_count)
+        if loss != "least-squares" or data.classes or self.config.stream:
             return replace(data, x=x)
         # With its own target a blended row would look like noise. The mean target leaves the gradient as it is.
         # A stream keeps its targets, because it is scored on these rows.
@@ -151,20 +164,36 @@ class DisclosedRows(SplitRows):
             y[is_blended] = (np.bincount(cells, y[is_blended]) / np.bincount(cells))[cells]
         return replace(data, x=x, y=y)
 
-    def _describe_blending(self, row_count: int, is_left_out: Mask) -> str:
-        """Return the note for a site that blends so many rows, and leaves out these features."""
+    def _cap_extreme_numbers(self, data: Dataset, has_counts: bool) -> Dataset:
+        """Return the data of classes or counts without dominant cells. Their mean with others would flatten a slope."""
+        x = clip_dominant_cells(data.x, data.stated_groups, self.pool.min_count)
+        if not has_counts:
+            return replace(data, x=x)
+        from dmtl.disclosure.extreme_targets import blend_extreme_counts  # Only counts need that module.
+
+        exposure = data.exposure.train if data.exposure else 1.0
+        y = data.y
+        if (is_capped := (x != data.x).any(axis=1)).any():  # The extreme feature may have caused an extreme count.
+            limit = np.ceil((y / exposure)[~is_capped].max(initial=0) * exposure)
+            y = np.where(is_capped, np.minimum(y, limit), y).astype(y.dtype)
+        return replace(data, x=blend_extreme_counts(x, y, exposure, data.stated_groups, self.pool.min_count), y=y)
+
+    def _describe_blending(self, row_count: int, is_left_out: Mask, capped_count: int) -> str:
+        """Return the note for a site that blends and caps so many rows, and leaves out these features."""
         changes = []
         if is_left_out.any():
             names = {get_column_name(self.pool, int(feature)) for feature in np.flatnonzero(is_left_out)}
             changes.append(
                 f"leaves {is_left_out.sum()} of its features, from {quote_names(sorted(names))}, out of the rounds"
             )
+        if capped_count:
+            changes.append(f"changes {capped_count} of its rows in the rounds because of extreme numbers")
         if row_count:
             changes.append(
                 f"enters {row_count} of its rows into the rounds with features averaged over min_count="
                 f"{self.pool.min_count} {self._units} or more"
             )
-        return " and ".join(changes) + ", lest its messages show a row with a rare class or value"
+        return " and ".join(changes) + ", lest its messages show a row with a rare class or an unusual value"
 
     def list_private_notes(self, ranks: Sequence[int]) -> list[str]:
         """Return the notes that are shown only at the sites of these local ranks."""
