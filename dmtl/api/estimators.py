@@ -20,7 +20,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 
 from dmtl.algorithms.wrappers._search_record import list_searches, parse_chosen_settings
 from dmtl.api._arrays import Arrays, TargetColumns
-from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
+from dmtl.api._estimator_input import Features, check_cell_sizes, read_features, read_task_names, split_task_column
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
@@ -154,11 +154,14 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             matrix = check_array(
                 y, dtype=np.float64, ensure_all_finite="allow-nan", ensure_min_samples=2, input_name="y"
             )
+            check_cell_sizes(matrix, y, "y")
             return TargetColumns(features, matrix, [*map(str, getattr(y, "columns", range(shape[1])))])
         placeholder = np.zeros((features.rows, 1))  # X is checked already, and may hold text.
         _, targets = check_X_y(placeholder, y, y_numeric=not classify, ensure_min_samples=2, estimator=self)
         if classify:
             check_classification_targets(targets)
+        else:
+            check_cell_sizes(targets, y, "y")
         return Arrays(
             features, targets, np.full(features.rows, SINGLE_TASK_NAME) if row_tasks is None else row_tasks, classify
         )

@@ -22,6 +22,7 @@ Key = TypeVar("Key")
 
 LARGEST_VALUE = 1e100
 """The largest size of a number in the user's data. Sums of squares of larger ones may overflow after scaling."""
+HUGE_VALUE_ADVICE = f"Correct it or remove the row: numbers may be up to {LARGEST_VALUE:g} in size."
 _MAX_UNSPLIT_ENTRIES = 2**18
 """Every table that a batch of nodes can hold is smaller, so a batch and a single node add in the same order."""
 _BLOCK_ENTRIES = 2**14

@@ -1,8 +1,11 @@
 """Numbers whose squares overflow are refused where they are read."""
 
+import re
+
 import numpy as np
 import pandas as pd
 import pytest
+from scipy import sparse
 
 import dmtl
 from dmtl.core.errors import ConfigError
@@ -33,3 +36,24 @@ def test_the_arrays_of_a_task_are_held_to_the_same_limit(index):
     arrays[index][4] = 1e200
     with pytest.raises(ConfigError, match=rf"tasks\[0\]: {'Xy'[index]} has the value 1e\+200"):
         dmtl.simulate(tasks=[tuple(arrays)] * 2)
+
+
+@pytest.mark.parametrize(
+    ("column", "convert", "place"),
+    [
+        ("x", lambda x, y: (x, y), "'X', column 'x'"),
+        ("x", lambda x, y: (x.assign(kind=["a", "b"] * 20), y), "'X', column 'x'"),
+        ("x", lambda x, y: (x.to_numpy(), y), "'X', column 1"),
+        ("x", lambda x, y: (sparse.csc_array(x.to_numpy()), y > 0), "'X', column 1"),
+        ("y", lambda x, y: (x, y), "'y'"),
+        ("y", lambda x, y: (x, pd.DataFrame({"first": x.x, "second": y})), "'y', column 'second'"),
+    ],
+)
+def test_the_estimators_name_a_huge_cell(column, convert, place):
+    pytest.importorskip("sklearn")
+    table = draw_table()
+    table.loc[5, column] = 1e200
+    x, y = convert(table[["w", "x"]], table.y)
+    estimator = dmtl.MultiTaskClassifier() if y.to_numpy().dtype == bool else dmtl.MultiTaskRegressor()
+    with pytest.raises(ConfigError, match=rf"^{re.escape(place)}, row 6 is 1e\+200\. Correct it .* 1e\+100"):
+        estimator.fit(x, y)

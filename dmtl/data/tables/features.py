@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import LARGEST_VALUE, Mask, find_huge_values, group_by
+from dmtl.core.arrays import HUGE_VALUE_ADVICE, Mask, find_huge_values, group_by
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import get_stored_entries, is_sparse, replace_entries, to_csr
@@ -193,7 +193,7 @@ def _find_invalid_numbers(numbers: NDArray[Any], options: ReadOptions) -> Mask:
 
 
 def _make_non_finite_error(table: Table, name: str, row: int, cell: str, is_missing: bool) -> ConfigError:
-    advice = f". Correct it or remove the row: numbers may be up to {LARGEST_VALUE:g} in size."
+    advice = f". {HUGE_VALUE_ADVICE}"
     if is_missing:
         advice = ", no value. Fill it in" + advise("data.missing", "mean", ", or give {}") + "."
     location = table.locate(name, row)
