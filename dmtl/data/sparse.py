@@ -18,11 +18,18 @@ from dmtl.core.types import Mat, Vec
 
 MAX_DENSE_ENTRIES = 2**28
 """The largest number of entries in a matrix that is made dense. They take 2 GB."""
+_MAX_CHEAP_ENTRIES = 2**24
+"""The most entries of a matrix that is made dense for a step that a run can do without. They take 128 MB."""
 
 
 def is_sparse(x: object) -> bool:
     """Return whether a feature matrix is sparse, which is assumed of anything but a NumPy array."""
     return not isinstance(x, np.ndarray)
+
+
+def is_costly_as_array(x: Any) -> bool:
+    """Return whether ``x`` (m, p) is sparse, and too large to be made dense for a step that a run can do without."""
+    return is_sparse(x) and x.shape[0] * x.shape[1] > _MAX_CHEAP_ENTRIES
 
 
 def to_csr(x: Any) -> Any:

@@ -113,6 +113,14 @@ def find_rare_columns(x: Any, groups: Groups, min_count: int) -> Mask:
     return is_rare
 
 
+def find_rare_words(x: Any, groups: Groups, min_count: int) -> Mask:
+    """Return whether each column of a sparse ``x`` (m, p) differs from 0 in some but fewer than ``min_count`` units."""
+    rows, columns = x.nonzero()
+    counts = count_units_by_code(columns.astype(np.int64), None if groups is None else groups[rows], x.shape[1])
+    is_rare: Mask = (counts > 0) & (counts < min_count)
+    return is_rare
+
+
 def find_marked_rows(x: Mat, min_count: int, groups: Groups = None) -> Mask:
     """Return the rows (m,) of the units of which a linear combination of the columns and 1 marks one or two alone.
 

@@ -3,11 +3,13 @@
 Theory of operation
 -------------------
 Two messages of an online method differ by a weighted sum of the rows that it has learnt in between. So the model that a
-site sends learns only whole blocks. The weights are the residuals, and four things would still show a row:
+site sends learns only whole blocks. The weights are the residuals, and five things would still show a row:
 
 * One residual can outweigh the others. Among 9 normal residuals, one has over 90 % of the squares in 1 of 3,000 blocks,
   and among 3 in 1 of 7. So a block has three times the minimum count of units.
 * A rare class or count has the largest residual by far. Such a row waits until enough rows of its kind have come.
+* The coefficient of a feature that only one row of a block has moves by that row's residual, which shows its class.
+  Such a row waits too, so that no column is rare in a block.
 * With many classes, a message has a sum for each, and these sums span the rows of a small block. So a block has the
   minimum count of units for each class.
 * In a column with few values, such as 0 and 1, the sum is that of a subset of the weights. With more such columns than
@@ -27,7 +29,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.disclosure.exposure import Groups, count_all_units, find_rare_cells, is_dominated, number_units
+from dmtl.disclosure.exposure import (
+    Groups,
+    count_all_units,
+    find_rare_cells,
+    find_rare_words,
+    is_dominated,
+    name_units,
+    number_units,
+)
 
 BLOCK_FACTOR = 3
 """A block has at least this multiple of the minimum count of units."""
@@ -83,27 +93,42 @@ def find_outliers(task: Any, model: Vec, groups: Groups, min_count: int) -> Mask
     return is_outlier
 
 
-def find_block(x: Any, targets: Mat, groups: Groups, min_count: int, is_new: Mask | None = None) -> tuple[Mask, int]:
+def find_block(x: Any, targets: Mat, groups: Groups, min_count: int) -> tuple[Mask, int]:
     """Return the waiting rows (m,) that would form a block, and the number of units that it still lacks, or 0.
 
-    ``x`` (m, p) is dense or sparse, and ``targets`` (m, c) are the target or the indicators of the classes. A caller
-    that cannot blend its rows beforehand marks the columns ``is_new`` (p,), which were 0 in all earlier blocks. The
-    first rows with a value there wait for each other, since the sign of that coefficient would show their target.
+    ``x`` (m, p) is dense or sparse, and ``targets`` (m, c) are the target or the indicators of the classes.
     """
-    is_ready = np.asarray(~find_rare_cells(targets, groups, min_count).any(axis=1))
-    if is_new is not None and is_new.any():
-        columns = np.hstack((targets, x[:, is_new] != 0))
-        while True:
-            ready_groups = None if groups is None else groups[is_ready]
-            is_rare = find_rare_cells(columns[is_ready], ready_groups, min_count).any(axis=1)
-            if not is_rare.any():
-                break
-            is_ready[is_ready] = ~is_rare
-    unit_count = count_all_units(None if groups is None else groups[is_ready], int(is_ready.sum()))
     min_units = max(BLOCK_FACTOR, targets.shape[1]) * min_count
-    if unit_count < min_units:
-        return is_ready, max(min_units - count_all_units(groups, len(targets)), 1)
-    return is_ready, max(_count_discrete_columns(x[is_ready], unit_count) + 1 - unit_count, 0)
+    is_ready = np.ones(len(targets), np.bool_)
+    while is_ready.sum() >= min_units:  # Without some rare rows, others may be rare.
+        is_rare = _find_rare_rows(
+            x[is_ready], targets[is_ready], None if groups is None else groups[is_ready], min_count
+        )
+        if not is_rare.any():
+            break
+        is_ready[is_ready] = ~is_rare
+    unit_count = count_all_units(None if groups is None else groups[is_ready], int(is_ready.sum()))
+    if unit_count >= min_units:
+        min_units = _count_discrete_columns(x[is_ready], unit_count) + 1
+    # The next row may make all waiting rows ready.
+    return is_ready, 0 if unit_count >= min_units else max(min_units - count_all_units(groups, len(targets)), 1)
+
+
+def describe_block(min_count: int, has_groups: bool) -> str:
+    """Return a sentence that tells a site what ``find_block`` requires."""
+    units = name_units(has_groups)
+    return (
+        f"A block needs at least {BLOCK_FACTOR * min_count} {units}, more {units} than it has words or 0/1 features, "
+        f"and {min_count} {units} with each class, word or 0/1 feature that occurs in it."
+    )
+
+
+def _find_rare_rows(x: Any, targets: Mat, groups: Groups, min_count: int) -> Mask:
+    """Return the rows (m,) that make a target or a dense or sparse feature rare."""
+    if isinstance(x, np.ndarray):
+        return np.asarray(find_rare_cells(np.hstack((x, targets)), groups, min_count).any(axis=1))
+    has_rare_word = abs(x) @ find_rare_words(x, groups, min_count) > 0
+    return np.asarray(has_rare_word | find_rare_cells(targets, groups, min_count).any(axis=1))
 
 
 def _count_discrete_columns(x: Any, unit_count: int) -> int:

@@ -7,16 +7,13 @@ from dataclasses import replace
 import numpy as np
 
 from dmtl.data.pool import Dataset, RowValues
-from dmtl.data.sparse import is_sparse, to_dense
+from dmtl.data.sparse import is_costly_as_array, to_dense
 from dmtl.stats.design_effect import Discount, discount_groups
-
-_MAX_SPARSE_ENTRIES = 2**24
-"""The most entries of a sparse table that is made dense to find its axes. That takes 128 MB."""
 
 
 def find_discount(data: Dataset, has_counts: bool) -> Discount | None:
     """Return the discount of the training rows that have a weight above 0, or None if they pass for independent."""
-    if data.stated_groups is None or (is_sparse(data.x) and np.prod(data.x.shape) > _MAX_SPARSE_ENTRIES):
+    if data.stated_groups is None or is_costly_as_array(data.x):
         return None
     y = data.y.astype(np.float64)
     weights = data.weights.train.astype(np.float64) if data.weights else np.ones(len(y))

@@ -237,3 +237,49 @@ def test_a_learner_sends_no_coefficient_of_fewer_than_three_rows(marked_rows, is
     assert sent[29].any()
     assert not sent[:30, 3].any()
     assert sent[:, 3].any() == is_sent
+
+
+@pytest.mark.parametrize("to_matrix", [np.array, sparse.csr_array])
+def test_no_block_has_a_feature_in_one_or_two_rows(to_matrix):
+    rng = np.random.default_rng(0)
+    x = 1.0 * (rng.random((400, 6)) < [0.5, 0.3, 0.1, 0.1, 0.05, 0.02])
+    blocks = divide_into_blocks(to_matrix(x), rng.normal(size=(400, 1)), None, 3, 1)
+    assert not {1, 2} & {*np.ravel([x[rows].sum(axis=0) for rows in np.split(blocks.order, blocks.ends[:-1])])}
+    assert len(blocks.order) > 380
+
+
+@pytest.mark.parametrize("is_learner", [False, True])
+def test_the_class_of_the_only_new_row_with_a_feature_reaches_no_message(is_learner, tmp_path, messages):
+    """Three early rows have the feature too, so it is not rare at the site."""
+
+    def send(label):
+        tables = [draw_site(45, site).assign(y=np.arange(45) % 2, rare=0) for site in range(3)]
+        tables[0].loc[[1, 2, 3, 25], "rare"] = 1
+        tables[0].loc[25, "y"] = label
+        if is_learner:
+            with dmtl.join() as peer:
+                learner = peer.learner(4, [0, 1])
+                return [learner.partial_fit([x], [y])._shared.view.model() for y, *x in tables[0].to_numpy()]
+        for site, table in enumerate(tables):
+            table.to_csv(tmp_path / f"{site}.csv", index=False)
+        messages.clear()
+        dmtl.simulate("complete", data=f"{tmp_path},target=y,min_count=3", stream=1, test=0.0, standardise="none")
+        return [*messages]
+
+    first, second = send(0), send(1)
+    assert np.array_equal(first, second)
+    assert np.diff(first[26:], axis=0).any()
+
+
+def test_a_site_whose_stream_completes_no_block_is_told_so(tmp_path):
+    settings = write_sites(tmp_path)
+    pd.read_csv(tmp_path / "0.csv")[:8].to_csv(tmp_path / "0.csv", index=False)
+    said = command("run", "--data", settings["data"], "--stream", "--test=0", f"--out={tmp_path / 'runs' / 'run'}")
+    output = " ".join((said.stdout + said.stderr).split())
+    assert "'0' sends no model, since its stream completes no block" in output
+    assert output.count("completes no block") == 1
+
+
+def test_a_learner_warns_if_it_completes_no_block():
+    with dmtl.join() as peer, pytest.warns(UserWarning, match="first 100 rows complete no block"):
+        peer.learner(100).partial_fit(np.eye(100), np.arange(100) / 100)

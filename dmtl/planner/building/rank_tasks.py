@@ -17,6 +17,7 @@ from dmtl.algorithms.common.slopes import resolve_method_strengths
 from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Vec
+from dmtl.data.sparse import is_costly_as_array
 from dmtl.planner.building.builder import Builder
 from dmtl.planner.building.nodes import Constants, compute_lipschitz_constant
 from dmtl.planner.checks.compatibility import check_task
@@ -72,8 +73,14 @@ class RankTasks:
         return cache.tasks[rank]
 
     def build_true_task(self, rank: int) -> Task | None:
-        """Return the task of a rank's true rows, or None if ``get`` has blended none of them."""
-        return self.settings.build(self.data.prepare_dataset(rank, True)) if rank in self.data.summary_notes else None
+        """Return the task of a rank's true rows, or None if ``get`` has blended none of them.
+
+        The result is also None if sparse rows are too many for an array, which the last step on them needs.
+        """
+        if rank not in self.data.summary_notes:
+            return None
+        data = self.data.prepare_dataset(rank, True)
+        return None if is_costly_as_array(data.x) else self.settings.build(data)
 
     def is_stochastic(self, task: Task) -> bool:
         """Return whether the task's gradients are taken on mini-batches."""

@@ -14,7 +14,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Needs
 from dmtl.data.pool import RowValues
 from dmtl.disclosure.exposure import code_targets
-from dmtl.disclosure.stream_blocks import divide_into_blocks
+from dmtl.disclosure.stream_blocks import describe_block, divide_into_blocks
 from dmtl.inputs.advice import advise
 from dmtl.network.topology import Topology
 from dmtl.planner.building.rank_tasks import RankTasks
@@ -47,6 +47,11 @@ def send_whole_blocks(method: Streamed, rank: int, tasks: RankTasks, topology: T
     # A poison that adds rows leaves the groups as they are.
     groups = None if data.stated_groups is None else np.resize(data.stated_groups, len(data.y))
     blocks = divide_into_blocks(data.x, code_targets(data.y, data.classes), groups, min_count, config.stream)
+    if not (blocks.rounds + 1 < config.rounds).any():  # A block is sent in the round after its last row.
+        tasks.data.stream_notes[rank] = (
+            f"sends no model, since its stream completes no block before the last round. "
+            f"{describe_block(min_count, groups is not None)} It still learns from the others."
+        )
     if not len(blocks.order):
         return BlockedStream(method.inner, method.rows, blocks, None, None, min_count, False)
 

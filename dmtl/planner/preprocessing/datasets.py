@@ -26,7 +26,6 @@ from dmtl.data._dictionary import Dictionary, agree_on_marginals, describe_margi
 from dmtl.data.collective import ROWS
 from dmtl.data.features import map_features
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import is_sparse
 from dmtl.data.split import cast_dataset, count_repeats, replace_training_rows
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import warn_of_large_inputs, warn_of_missing_values, warn_of_scales
@@ -228,7 +227,7 @@ class Datasets(ScaledRows, HashedRows):
         if self.sends_models or not self._hides_rows:
             return None
         x, blended = self.prepare_dataset(rank).x, self.prepare_dataset(rank, must_blend=True)
-        return None if is_sparse(x) or np.array_equal(blended.x, x, equal_nan=True) else blended
+        return blended if (blended.x != x).sum() else None
 
     def first_model(self, rank: int, parameter_count: int) -> Vec:
         """Return a rank's initial model from ``--start-from``; raise ConfigError if it has the wrong size."""

@@ -15,9 +15,9 @@ from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics
-from dmtl.data.sparse import is_sparse
+from dmtl.data.sparse import is_costly_as_array, is_sparse, to_csr, to_dense
 from dmtl.data.split import is_training
-from dmtl.disclosure.blending import blend_exposed_rows
+from dmtl.disclosure.blending import blend_exposed_rows, drop_rare_words
 from dmtl.disclosure.dominance import clip_dominant_cells
 from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
@@ -135,10 +135,20 @@ class DisclosedRows(SplitRows):
     def _blend_exposed_rows(self, data: Dataset, rank: int, features: Callable[[Mat], Mat] | None) -> Dataset:
         """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
         loss = (self.config.task or {}).get("name")
-        if is_sparse(data.x) or loss not in (*LINEAR_LOSSES, "hinge"):
+        if loss not in (*LINEAR_LOSSES, "hinge"):
             return data
         true_data = data
         groups, min_count = data.stated_groups, self.pool.min_count
+        if is_sparse(data.x):
+            if self.config.stream:  # No word is rare in any of its blocks.
+                return data
+            if 2 * data.x.shape[1] <= len(data.y) and not is_costly_as_array(data.x):  # Such rows are a plain table.
+                data = self._blend_exposed_rows(replace(data, x=to_dense(data.x, "blending")), rank, features)
+                return replace(data, x=to_csr(data.x))
+            x, is_left_out = drop_rare_words(data.x, groups, min_count)
+            if self.sends_models and is_left_out.any():
+                self.summary_notes[rank] = self._describe_blending(0, is_left_out, 0)
+            return replace(data, x=x)
         extremes: Literal["none", "features", "all"] = "features"
         if self.config.stream:  # Its sender skips such rows, and it is scored on the true ones.
             extremes = "none"
@@ -212,8 +222,10 @@ class DisclosedRows(SplitRows):
                     )
             if rank in self.summary_notes:
                 notes.append(f"{self.get_label(rank)!r} {self.summary_notes[rank]}")
+            if rank in self.stream_notes:
+                notes.append(f"{self.get_label(rank)!r} {self.stream_notes[rank]}")
             # Blocks belong to 'hedged-stream', whereas they make another method differ from its paper.
-            if self.config.stream and self.guards_models and self.config.algorithm["name"] != "hedged-stream":
+            elif self.config.stream and self.guards_models and self.config.algorithm["name"] != "hedged-stream":
                 from dmtl.disclosure.stream_blocks import BLOCK_FACTOR  # Only streams need that module.
 
                 notes.append(

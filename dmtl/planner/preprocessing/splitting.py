@@ -67,6 +67,8 @@ class SplitRows:
     """The cache of ``choose_summed_rows``."""
     summary_notes: dict[int, str] = field(default_factory=dict)
     """For each rank that keeps rows out of its summaries or blends them, a note for its site."""
+    stream_notes: dict[int, str] = field(default_factory=dict)
+    """What the site of a rank is told if its stream completes no block."""
 
     def __deepcopy__(self, memo: object) -> SplitRows:
         """Let copies of a plan share these rows, whose cached functions refer weakly to this object."""
