@@ -128,21 +128,30 @@ class Request(NamedTuple):
             raise ConfigError(" Also, ".join(dict.fromkeys(refusals)))
 
     def write_page_figures(self, sources: Sequence[Source], folder: Path, with_trust: bool = True) -> list[Picture]:
-        """Write every kind of figure for the HTML page of runs, and return the pictures.
+        """Write the figures for a paper that the HTML page of runs shows, and return the pictures.
 
-        A figure that cannot be drawn has no content, and its caption gives the reason.
+        A figure that cannot be drawn has no content, and its caption gives the reason. None is written as PDF, because
+        embedding its font takes longer than drawing it. The page has curves and trust of its own, which are drawn a
+        second time only on request, or for the means of several seeds.
         """
         pictures = []
         has_missing_curves = any(source.losses and not source.course for source in sources)
+        has_seeds = len({(source.panel, source.line) for source in sources}) < len(sources)
+        asks_for_curves = bool(self.metric or self.along)
+        is_shown = {"convergence": not (has_seeds or asks_for_curves), "trust": True}
         for kind, title in _TITLES.items():
             if kind == "trust" and not with_trust:
+                continue
+            if is_shown.get(kind) and kind not in self.plots:
+                caption = f"The page shows this above. --plot {kind} draws it for a paper, with its numbers."
+                pictures.append(Picture("paper", "", b"", title, "", caption))
                 continue
             content = b""
             is_limited = kind not in self.plots and (kind == "gap" or has_missing_curves)
             try:
-                plot = self._write_plot(kind, sources, [folder / f"{kind}.png", folder / f"{kind}.pdf"], is_limited)
+                plot = self._write_plot(kind, sources, [folder / f"{kind}.png"], is_limited)
                 content = plot.files[".png"]
-                caption = f"{plot.caption} See also {kind}.pdf, and the numbers in {kind}.csv."
+                caption = f"{plot.caption} The numbers are in {kind}.csv, and --plot {kind} writes a PDF file."
             except ConfigError as error:
                 caption = f"Not drawn: {error}"
             except (TimeoutError, MemoryError):
@@ -186,13 +195,14 @@ class Request(NamedTuple):
 
     def _draw_plot(self, kind: str, sources: Sequence[Source], suffixes: Sequence[str]) -> Plot:
         """Return a figure of any kind in the formats that the ``suffixes`` name."""
-        from dmtl.study._cells import SCALING_ADVICE
         from dmtl.study._plots._charts import CHART_TITLES, make_chart
         from dmtl.study._plots._scaling import make_scaling_chart
         from dmtl.study._plots.drawing import Plot, draw_plot, render_files
 
         if kind == "scaling":
             if not self.runs:
+                from dmtl.study._cells import SCALING_ADVICE
+
                 raise ConfigError(f"--plot scaling compares runs, and this folder is a study. {SCALING_ADVICE}")
             chart, warnings = make_scaling_chart(self.runs, self.width)
             return Plot(render_files(kind, chart.figure, chart.records, suffixes), chart.caption, warnings, chart.text)

@@ -144,7 +144,7 @@ def test_the_page_contains_its_figures_and_needs_no_other_file(runs: tuple[str, 
         assert outside not in text
     images = html.all("img")
     contents = [base64.b64decode((image["src"] or "").partition("base64,")[2]) for image in images]
-    for_papers = ["convergence.png", "gap.png", "relations.png", "features.png", "trust.png"]
+    for_papers = ["gap.png", "relations.png", "features.png"]
     files = {(tmp_path / "run" / name).read_bytes(): name for name in (*FIGURES, *for_papers)}
     shown = [files.get(content, "another image") for content in contents]
     assert (shown[0], sorted(shown)) == ("errors.png", sorted([*FIGURES, *for_papers]))

@@ -177,7 +177,7 @@ def test_a_page_on_classes_has_their_scores_and_no_trust_without_a_screen(tmp_pa
     assert f"<td>{json.loads(done.stdout)['runs'][1]['classes']['auc']:.3f}</td>" in page
     assert "Trust" not in page
     figures = sorted(file.name for file in (tmp_path / "page").glob("*.png"))
-    for_papers = ["convergence.png", "features.png", "gap.png", "relations.png"]
+    for_papers = ["features.png", "gap.png", "relations.png"]
     assert figures == sorted(["calibration.png", "curves.png", "errors.png", "gain-2-diffusion.png", *for_papers])
 
 

@@ -204,6 +204,16 @@ def test_each_figure_that_is_asked_for_is_written_or_refused():
     assert "names one file" in call("report run --plot trust --plot gap --figure one.pdf", 2)
 
 
+def test_a_page_draws_its_curves_a_second_time_only_for_several_seeds_or_on_request():
+    for seed in (0, 1):
+        call(f"run {DATA} --algorithm ifca --rounds 2 --seed {seed} --out run{seed}")
+    call("report run0 --out single")
+    assert "--plot convergence draws it" in Path("single/report.html").read_text("utf-8")
+    assert not [*Path("single").glob("convergence.*"), *Path("single").glob("*.pdf")]
+    call("report run0 run1 --out seeds")
+    assert Path("seeds/convergence.png").exists()
+
+
 def test_the_bars_of_a_single_run_show_the_baseline_that_it_has_recorded():
     call(f"run {DATA} --algorithm laplacian:strength=1 --rounds 5 --out run")
     call(f"run {DATA} --algorithm local:best=true --out alone")

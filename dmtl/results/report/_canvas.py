@@ -145,8 +145,10 @@ def set_log_scale(axes: Axes, span: float, direction: Literal["x", "y"] = "y") -
 
 def render_figure(figure: Figure, suffix: str, dpi: int = 200, **options: Any) -> bytes:
     """Return a figure as the bytes of a file with that suffix."""
+    if figure.get_layout_engine():  # Otherwise ``fix_layout`` has added the fonts.
+        add_fallback_fonts(figure)
     stream = BytesIO()
-    add_fallback_fonts(figure).savefig(stream, format=suffix[1:].lower(), dpi=dpi, **options)
+    figure.savefig(stream, format=suffix[1:].lower(), dpi=dpi, **options)
     return stream.getvalue()
 
 
