@@ -1,9 +1,12 @@
 """The effects of links on messages: compression, delay, loss, and links that are inactive in some rounds.
 
-A node applies all of this itself, to what it sends and to what it receives. Transports only carry rows of a fixed size.
-A run is therefore bitwise equal on MPI and in the simulator, and every checkpoint includes the messages in transit.
+A node applies all of this itself, to what it sends and to what it receives. Transports only deliver rows of a fixed
+size. A run is therefore bitwise equal on MPI and in the simulator, and every checkpoint includes the messages in
+transit.
 
-*Sending.* After an attack has replaced the honest messages, the compressor encodes them as 32-bit words.
+*Sending.* After an attack has replaced the honest messages, the compressor encodes them as 32-bit words. A method's
+own encoding may end with an optional part. If that is 0 in a message for all targets, transports leave it out, and the
+receiver's transport restores the zeros; see ``ShorteningMailbox``.
 
 *Receiving.* The messages are decoded. Each row is then replaced by an older message, or marked as missing, if the
 link's conditions say so. ``receive`` is a pure function of the messages and the state: a rushing attacker calls it
@@ -47,7 +50,7 @@ from numpy.typing import DTypeLike, NDArray
 
 from dmtl.core._batched.functions import get_node_rows
 from dmtl.core._batched.ragged import Layout, find_layout
-from dmtl.core._batched.values import Batched, count_nodes
+from dmtl.core._batched.values import Batched, count_nodes, each, is_true_on_any_node
 from dmtl.core.mailbox import apply_delays, find_silent, make_inbox, make_silence_marker
 from dmtl.core.mixing import Damped, Mixer
 from dmtl.core.random import Purpose, make_rng
@@ -112,7 +115,9 @@ class ChannelState(NamedTuple):
     sent: Block | None = None
     """A rushing attacker's last messages (k_out, f, d), which other rushing ranks receive a round later."""
     copies: Copies | tuple[()] = ()
-    """The copies on both ends of each link, if messages are compressed."""
+    """The copies on both ends of each link, if the user has chosen a compressor."""
+    omitted_bytes: int | None = None
+    """The bytes of the optional parts that have not travelled so far, if the encoding has such a part."""
 
     def match_checkpoint(self, read_array: Callable[[str], Any]) -> ChannelState:
         """Return this initial state with as many past rounds as a checkpoint holds."""
@@ -152,8 +157,8 @@ class Channel:
     """
 
     __slots__ = (
-        *("age", "compressor", "dtype", "find_ages", "gamma", "joins", "reach", "rushes"),
-        *("rushing", "schedule", "shape", "size", "view"),
+        *("age", "compressor", "dtype", "find_ages", "gamma", "is_encoded", "joins", "optional_words"),
+        *("reach", "rushes", "rushing", "schedule", "shape", "size", "view"),
     )
 
     def __init__(
@@ -183,17 +188,26 @@ class Channel:
         self.rushes = view.rank in rushing
         # A method without messages leaves nothing to compress.
         self.compressor = compressor if shape[0] else None
-        self.size = self.compressor.size(self._packed_shape[1], self.dtype) if self.compressor else 0
-        """The bytes of one compressed vector."""
+        self._measure_messages()
         self.gamma = compressor.step if compressor and consensus else None
         """The consensus step size. With None, the average uses the exact local vector and is not damped."""
+
+    def _measure_messages(self) -> None:
+        """Set the attributes that follow from the compressor, the shape and the type."""
+        compressor = self.compressor
+        self.is_encoded = bool(compressor and compressor._packs_whole_messages)
+        """Whether the compressor is a method's own encoding."""
+        self.size = compressor.size(self._packed_shape[1], self.dtype) if compressor else 0
+        """The bytes of one compressed vector."""
+        self.optional_words = compressor._count_optional_bytes(self.dtype) // _WORD.itemsize if compressor else 0
+        """The words at the end of a message that do not travel if they are all 0."""
 
     def resized(self, shape: tuple[int, int], dtype: DTypeLike) -> Channel:
         """Return a channel over the same links for vectors of another shape and type."""
         channel = copy(self)
         channel.shape = shape
         channel.dtype = np.dtype(dtype)
-        channel.size = self.compressor.size(channel._packed_shape[1], channel.dtype) if self.compressor else 0
+        channel._measure_messages()
         return channel
 
     def with_encoding(self, encoding: Compressor) -> Channel:
@@ -206,7 +220,7 @@ class Channel:
     def _packed_shape(self) -> tuple[int, int]:
         """The number and the length of the vectors that the compressor makes of a message."""
         f, d = self.shape
-        return (1, f * d) if self.compressor and self.compressor._packs_whole_messages else self.shape
+        return (1, f * d) if self.is_encoded else self.shape
 
     @property
     def format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
@@ -225,7 +239,7 @@ class Channel:
         (f, q), dtype = self.format
         last_messages = np.zeros((len(self.view.targets), f, q), dtype) if self.rushes else None
         copies: Copies | tuple[()] = ()
-        if self.compressor:
+        if self.compressor and not self.is_encoded:
             # The copies of sent vectors start empty, because only the first outbox shows whether targets differ.
             empty_block = np.zeros((0, *self.shape), self.dtype)
             source_count = len(self.view.sources)
@@ -233,7 +247,7 @@ class Channel:
                 np.zeros((source_count, *self.shape), self.dtype) if self.compressor.feedback else empty_block
             )
             copies = Copies(empty_block, empty_block, source_copies, empty_block)
-        return ChannelState((silent,) if self.reach else (), last_messages, copies)
+        return ChannelState((silent,) if self.reach else (), last_messages, copies, 0 if self.optional_words else None)
 
     def weights(self, view: View) -> View:
         """Return a copy of a view with the mixing weights of its round, or the view itself on a static graph."""
@@ -243,7 +257,9 @@ class Channel:
 
     def send(self, outbox: Outbox, state: ChannelState, round: int) -> tuple[Outbox, ChannelState]:
         """Encode an outbox for the wire, and return it with the next state."""
-        if self.compressor is not None:
+        if self.is_encoded:
+            outbox, state = self._encode_outbox(outbox, state, round)
+        elif self.compressor is not None:
             outbox, copies = self._compress_outbox(outbox, state.copies, round)
             state = state._replace(copies=copies)
         # Another rushing rank receives these a round later, even if the run is resumed in between.
@@ -253,8 +269,9 @@ class Channel:
 
     def receive(self, inbox: Inbox, state: ChannelState, view: View) -> tuple[Inbox, ChannelState]:
         """Decode, delay and drop the messages that the transport delivered, and return them with the next state."""
-        if self.compressor is not None and self.compressor._packs_whole_messages:
-            inbox = self._decode_inbox(inbox, self.compressor)
+        if self.is_encoded:
+            if inbox.flat.dtype == _WORD:  # The simulator decodes each message once for all its receivers.
+                inbox = self._decode_inbox(inbox)
         elif self.compressor is not None:
             inbox, copies = self._decompress_inbox(inbox, state.copies, view.round)
             state = state._replace(copies=copies)
@@ -325,7 +342,7 @@ class Channel:
         packed: NDArray[Any] = np.zeros((len(vectors), *self.format[0]), _WORD)
         if not len(vectors):
             return layout.unflatten(packed), copies
-        f, d = self._packed_shape
+        f, d = self.shape
         residual = vectors
         if self.compressor.feedback:
             shared_copies = layout.flatten(copies)
@@ -341,31 +358,66 @@ class Channel:
         # The bytes are aligned to the end of the words, so that the last word never looks like a missing message.
         packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = encoded_bytes.reshape(len(vectors), -1)
         # The marker of a missing message must be restored, because compression would turn it into an ordinary vector.
-        is_silent = find_silent(vectors)
-        packed[is_silent] = 0
-        packed[is_silent, 0, -1] = make_silence_marker(_WORD)
+        _mark_silent(packed, find_silent(vectors))
         if self.compressor.feedback:  # The receiver adds the decoded difference to its copy, and so does the sender.
             self._decompress(packed, shared_copies, np.flatnonzero(~find_silent(packed)), senders, rounds)
             copies = layout.unflatten(shared_copies)
         return layout.unflatten(packed), copies
 
-    def _decode_inbox(self, inbox: Inbox, encoding: Compressor) -> Inbox:
+    def _encode_outbox(self, outbox: Outbox, state: ChannelState, round: int) -> tuple[Outbox, ChannelState]:
+        """Encode an outbox in a method's own encoding, and return it with the next state."""
+        edges = None if outbox.edges is None else self.encode(outbox.edges)
+        if not outbox.common:
+            return Outbox((), edges), state
+        words = self.encode(np.array(outbox.common, self.dtype, like=self.view.weights)[None])[0, 0]
+        return Outbox((words,), edges), self.count_omitted_bytes(words, state, round) if edges is None else state
+
+    def count_omitted_bytes(self, words: NDArray[Any], state: ChannelState, round: int) -> ChannelState:
+        """Return the state after the encoded message ``words`` (q,) has been sent to all targets of a round."""
+        if state.omitted_bytes is None:
+            return state
+        is_short = np.count_nonzero(words[-self.optional_words :]) == 0
+        if not is_true_on_any_node(is_short):
+            return state
+        omitted_bytes = is_short * self._count_targets(round) * self.optional_words * _WORD.itemsize
+        return state._replace(omitted_bytes=each(int, state.omitted_bytes + omitted_bytes))
+
+    def _count_targets(self, round: int) -> int:
+        """Return the number of ranks to which the rank sends in a round."""
+        if (schedule := self.schedule) is None:
+            return each(len, self.view.targets)
+        return each(lambda rank: int(np.count_nonzero(schedule.row(rank, round).sends)), self.view.rank)
+
+    def encode(self, messages: Block) -> Block:
+        """Encode m messages (m, f, d) as the words (m, 1, q) of a method's own encoding."""
+        assert self.compressor is not None
+        layout = self._find_layout(messages)
+        vectors = layout.flatten(messages)
+        if len(vectors):
+            words = self.compressor.pack(vectors.reshape(len(vectors), -1)).view(_WORD)[:, None]
+        else:
+            words = np.zeros((0, *self.format[0]), _WORD)
+        if np.count_nonzero(is_silent := find_silent(vectors)):
+            _mark_silent(words, is_silent)
+        encoded_messages: Block = layout.unflatten(words)
+        return encoded_messages
+
+    def decode(self, words: NDArray[Any]) -> Block:
+        """Decode the messages ``words`` (m, 1, q) of a method's own encoding as (m, f, d). Missing ones stay so."""
+        assert self.compressor is not None
+        raw_bytes = np.ascontiguousarray(words[:, 0]).view(np.uint8)
+        messages = self.compressor.unpack(raw_bytes, self._packed_shape[1], self.dtype).reshape(-1, *self.shape)
+        if np.count_nonzero(is_silent := find_silent(words)):
+            _mark_silent(messages, is_silent)
+        return messages
+
+    def _decode_inbox(self, inbox: Inbox) -> Inbox:
         """Decode an inbox in a method's own encoding. The rank's own row is then what its neighbours have received."""
         layout = self._find_layout(inbox.flat)
-        links = layout.tail
-        packed = np.ascontiguousarray(layout.flatten(inbox.flat))
-        raw_bytes = packed.view(np.uint8)[:, -self.size :]
-        rows: Any = slice(None)
-        originals = rows
-        if not layout.is_single:  # Several nodes of a batch have received the same message.
-            _, originals, rows = np.unique(packed.view(f"V{packed[0].nbytes}")[:, 0], True, True)
-        block = encoding.unpack(raw_bytes[originals], self._packed_shape[1], self.dtype).reshape(-1, *self.shape)[rows]
-        ages = links.flatten(inbox.age).copy()
-        missing_rows = layout.tail_entries[find_silent(links.flatten(inbox.messages)) | (ages < 0)]
-        if len(missing_rows):
-            block[missing_rows] = 0
-            block[missing_rows, -1, -1] = make_silence_marker(self.dtype)
-        return make_inbox(layout.unflatten(block), links.unflatten(ages))
+        block = self.decode(layout.flatten(inbox.flat)[:, None])
+        if np.count_nonzero(is_missing := layout.tail.flatten(inbox.age) < 0):
+            _mark_silent(block, layout.tail_entries[is_missing])
+        return make_inbox(layout.unflatten(block), inbox.age.copy())
 
     def _decompress_inbox(self, inbox: Inbox, copies: Copies | tuple[()], round: int) -> tuple[Inbox, Copies]:
         """Decompress an inbox, and return it with the updated copies."""
@@ -398,7 +450,7 @@ class Channel:
         With error feedback, ``copies`` (m, f, d) is updated in place.
         """
         assert self.compressor is not None
-        f, d = self._packed_shape
+        f, d = self.shape
         if not len(rows):
             return np.empty((0, *self.shape), self.dtype)
         raw_bytes = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :]
@@ -429,3 +481,9 @@ class Channel:
             return make_rng(self.view.seed, Purpose.COMPRESSION, int(senders[0]), int(rounds[0]))
         vector_keys: list[Any] = [Batched(values.repeat(self.shape[0])) for values in (senders, rounds)]
         return make_rng(self.view.seed, Purpose.COMPRESSION, *vector_keys)
+
+
+def _mark_silent(block: NDArray[Any], rows: Mask | Integers) -> None:
+    """Replace some ``rows`` of a ``block`` (m, f, d) by missing messages."""
+    block[rows] = 0
+    block[rows, -1, -1] = make_silence_marker(block.dtype)

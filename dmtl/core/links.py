@@ -81,7 +81,11 @@ class Compressor(Component, ABC):
     draws: ClassVar[bool] = False
     """Whether the compressor needs a random stream, which both ends of a link share."""
     _packs_whole_messages: ClassVar[bool] = False
-    """Whether the compressor gets each message as one long vector."""
+    """Whether the compressor gets each message as one long vector. It then makes whole 32-bit words of it."""
+
+    def _count_optional_bytes(self, dtype: DTypeLike) -> int:
+        """Return the bytes at the end of a whole message that do not travel if they are all 0."""
+        return 0
 
     @default
     def feedback(self) -> bool:

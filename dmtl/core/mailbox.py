@@ -107,6 +107,9 @@ class Mailbox:
 
     __slots__ = ("_common", "_fresh", "_silence", "_tails", "edges", "received", "sent")
 
+    short_message: Mat | None = None
+    """The beginning of ``sent`` that may travel alone, or None if all messages travel whole."""
+
     def __init__(
         self, view: View, shape: tuple[int, int], dtype: DTypeLike = np.float64, block: Block | None = None
     ) -> None:
@@ -136,6 +139,10 @@ class Mailbox:
         self.edges[:] = edges
         return True
 
+    def choose_common_message(self) -> Mat:
+        """Return the part of the message for all targets that has to travel."""
+        return self.sent
+
     @property
     def rooms(self) -> tuple[Vec, ...]:
         """The send buffers. Once a round is sent, the next outbox may be computed in them, which saves a copy."""
@@ -162,6 +169,46 @@ class Mailbox:
         age[self.missing()] = -1
         age.flags.writeable = False
         return self._fresh._replace(age=age)
+
+
+class ShorteningMailbox(Mailbox):
+    """A mailbox for messages (1, q) whose last ``optional_words`` do not travel if they are all 0.
+
+    A transport may write just the short message into a row. The two words at its end are marked too, so ``open`` can
+    tell it from a missing message and from one of any other length, and restores the zeros.
+    """
+
+    __slots__ = ("_length", "_seams", "short_message")
+
+    def __init__(self, view: View, shape: tuple[int, int], dtype: DTypeLike, optional_words: int) -> None:
+        super().__init__(view, shape, dtype)
+        length = shape[1] - optional_words
+        self.short_message = self.sent[:, :length]
+        self._length = length
+        self._seams = self.received[:, 0, length - 1 : length + 1]
+
+    def choose_common_message(self) -> Mat:
+        """Return the short message if the rest is 0, and otherwise the whole one."""
+        assert self.short_message is not None
+        return self.sent if np.count_nonzero(self.sent[0, self._length :]) else self.short_message
+
+    def clear(self) -> None:
+        """Mark all messages as missing."""
+        super().clear()
+        self._seams.fill(self._silence)
+
+    def forget(self, rows: int | list[int]) -> None:
+        """Mark the messages in one row or in several rows as missing."""
+        super().forget(rows)
+        self._seams[rows] = self._silence
+
+    def open(self, age: NDArray[np.int64] | None = None) -> Inbox:
+        """Fill up the short messages with zeros, and return all messages as an inbox."""
+        for row in self.missing():
+            last_word, next_word = self._seams[row].tolist()
+            if last_word != self._silence and next_word == self._silence:
+                self.received[row, 0, self._length :] = 0
+        return super().open(age)
 
 
 def make_inbox(block: Block, age: NDArray[np.int64]) -> Inbox:

@@ -144,8 +144,11 @@ def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool, waiting: Wai
                 local_readers[rank] = Reader(
                     memory.view_segment(rank), int(indices[rank]), *message_format, memory.fence, slots
                 )
+    optional_words = node.channel.optional_words if node.channel else 0
     remote_sources = {
-        rank: Incoming(comm, rank, *message_format, lanes) for rank in sources if rank not in local_readers
+        rank: Incoming(comm, rank, *message_format, lanes, optional_words)
+        for rank in sources
+        if rank not in local_readers
     }
     remote_targets = (
         (index, rank) for index, rank in enumerate(targets) if memory is None or rank not in memory.local_rank
@@ -155,7 +158,7 @@ def _open_endpoints(comm: MPI.Intracomm, node: Node, network: bool, waiting: Wai
         writer,
         tuple(local_readers.get(rank) or remote_sources[rank] for rank in sources),
         frozenset(remote_sources),
-        tuple((index, Outgoing(comm, rank, *message_format, lanes)) for index, rank in remote_targets),
+        tuple((index, Outgoing(comm, rank, *message_format, lanes, optional_words)) for index, rank in remote_targets),
     )
 
 
@@ -219,7 +222,7 @@ class AsynchronousExchange(Exchange):
         if self._endpoints.writer:
             self._endpoints.writer.send(mailbox.edges if per_edge else mailbox.sent)
         for index, target in self._endpoints.outgoing:
-            target.send(mailbox.edges[index] if per_edge else mailbox.sent)
+            target.send(mailbox.edges[index] if per_edge else mailbox.choose_common_message())
 
     def receive(self) -> Inbox:
         """Return the newest message of each in-neighbour with its age."""

@@ -12,7 +12,8 @@ That makes one message in each round trip. Ranks that wait for news need one in 
 No method blocks or raises. Each method may be called in any round, and a call does whatever is possible now:
 ``Outgoing.progress`` and ``Incoming.read`` move the messages.
 
-A neighbour with two messages in one lane, or one of another size, violates the protocol, and its edge is given up.
+A neighbour with two messages in one lane, or one of another size, violates the protocol, and its edge is given up. If
+messages have an optional part, there are frames of two sizes.
 
 *Why not MPI_Put.* Over TCP it completes only when the target calls MPI too, and one towards a dead rank never does.
 """
@@ -82,19 +83,35 @@ class Frame:
         return zlib.crc32(self.buffer[:_CHECKSUM].data)
 
 
+def _make_frames(shape: tuple[int, int], dtype: DTypeLike, optional_words: int) -> dict[int, Frame]:
+    """Return a frame for each length d that a message may have."""
+    f, d = shape
+    return {length: Frame((f, length), dtype) for length in (d - optional_words, d)}
+
+
 class Outgoing:
     """The sending end of an asynchronous edge to a rank on another machine."""
 
     def __init__(
-        self, comm: MPI.Intracomm, target: int, shape: tuple[int, int], dtype: DTypeLike, lanes: int = 1
+        self,
+        comm: MPI.Intracomm,
+        target: int,
+        shape: tuple[int, int],
+        dtype: DTypeLike,
+        lanes: int = 1,
+        optional_words: int = 0,
     ) -> None:
-        self._frames = [Frame(shape, dtype) for _ in range(lanes)]
-        self._newest_message: Mat = self._frames[0].payload
+        self._frames = [_make_frames(shape, dtype, optional_words) for _ in range(lanes)]
+        self._newest_message: Mat = self._frames[0][shape[1]].payload
         self._newest_message[-1, -1] = make_silence_marker(dtype)  # ``finish`` repeats this if nothing was ever sent.
         # A standard send may complete as soon as MPI has buffered the message, which reveals nothing about the
         # receiver.
         self._requests = [
-            cast(MPI.Prequest, comm.Ssend_init(frame.buffer, target, lane)) for lane, frame in enumerate(self._frames)
+            {
+                length: cast(MPI.Prequest, comm.Ssend_init(frame.buffer, target, lane))
+                for length, frame in frames.items()
+            }
+            for lane, frames in enumerate(self._frames)
         ]
         self._lane = 0
         self._count = self._sent_count = 0
@@ -121,16 +138,17 @@ class Outgoing:
         """
         try:
             has_unsent_message = self._sent_count < self._count
-            requests = [self._requests[self._lane]] if has_unsent_message else self._requests
-            if self.is_done or not all(map(MPI.Request.Test, requests)):
+            lanes = [self._requests[self._lane]] if has_unsent_message else self._requests
+            if self.is_done or not all(request.Test() for lane in lanes for request in lane.values()):
                 return False
             if has_unsent_message:
                 self._sent_count = self._count
                 # The message is copied, so that the caller may change its message while this one is in flight.
-                frame = self._frames[self._lane]
+                length = self._newest_message.shape[1]
+                frame = self._frames[self._lane][length]
                 frame.payload[...] = self._newest_message
                 frame.seal(self._count, self._is_finishing)
-                requests[0].Start()
+                lanes[0][length].Start()
                 self._lane = (self._lane + 1) % len(self._frames)
             else:
                 self.is_done = self._is_finishing
@@ -140,20 +158,29 @@ class Outgoing:
 
     def close(self) -> None:
         """Free the requests."""
-        for request in self._requests:
-            request.Free()
+        for lane in self._requests:
+            for request in lane.values():
+                request.Free()
 
 
 class Incoming:
     """The receiving end of an asynchronous edge from a rank on another machine. It implements ``Source``."""
 
     def __init__(
-        self, comm: MPI.Intracomm, source: int, shape: tuple[int, int], dtype: DTypeLike, lanes: int = 1
+        self,
+        comm: MPI.Intracomm,
+        source: int,
+        shape: tuple[int, int],
+        dtype: DTypeLike,
+        lanes: int = 1,
+        optional_words: int = 0,
     ) -> None:
         self._comm = comm
         self._tags = cycle(range(lanes))
         self._source = source
-        self._frame = Frame(shape, dtype)
+        frames = _make_frames(shape, dtype, optional_words)
+        self._frames_by_size = {frame.buffer.nbytes: frame for frame in frames.values()}
+        self._frame = frames[shape[1]]
         self.last_counter = 0
         self.only_first = False
         """Whether all messages but the first are left for later."""
@@ -174,7 +201,9 @@ class Incoming:
                 self.last_counter = count
                 self.finished = self._frame.is_last
                 has_new_message = True
-                out[...] = self._frame.payload
+                length = self._frame.payload.shape[1]
+                out[:, :length] = self._frame.payload
+                out[:, length:] = 0
         return has_new_message
 
     def describe_failure(self) -> str:
@@ -207,8 +236,9 @@ class Incoming:
             return None
         if self._comm.Iprobe(self._source, status.Get_tag()):  # A second one came before the first was received.
             self._violation = FLOODS
-        elif status.Get_tag() != next(self._tags) or status.Get_elements(MPI.BYTE) != self._frame.buffer.nbytes:
+        elif status.Get_tag() != next(self._tags) or status.Get_elements(MPI.BYTE) not in self._frames_by_size:
             self._violation = "sent a message of another size or kind"
         else:
+            self._frame = self._frames_by_size[status.Get_elements(MPI.BYTE)]
             return message.Irecv(self._frame.buffer)
         return None

@@ -182,13 +182,21 @@ class Requests:
         self._per_edge_sends = {
             target: _make_request_pair(_make_send, comm, mailbox.edges[row], target) for target, row in targets.items()
         }
+        short_message = mailbox.short_message
+        self._short_sends = {
+            target: _make_request_pair(_make_send, comm, short_message, target)
+            for target in targets
+            if short_message is not None
+        }
+        self._sends = self._common_sends, self._per_edge_sends, self._short_sends
+        self._mailbox = mailbox
         self._sources = sources
         self._rounds = 0
         """The number of rounds in which all links were active, which is the same on both ends of an edge."""
         self._receive_counts = dict.fromkeys(sources, 0)
         """The number of messages received on each edge in rounds in which only some links were active."""
         self._send_counts = dict.fromkeys(targets, 0)
-        self._cache: list[Batch | None] = [None] * 4
+        self._cache: list[Batch | None] = [None] * 6
 
     def prepare_all_links(self, per_edge: bool, lost_peers: Container[int]) -> Batch:
         """Return the batch of a round in which all links are active. The caller starts its requests.
@@ -199,15 +207,15 @@ class Requests:
         # There are two tags, so that a message which is one round ahead is not taken for this round's.
         tag = self._rounds & 1
         self._rounds += 1
-        batch = self._cache[2 * per_edge + tag]
+        kind = self._choose_sends(per_edge) if self._short_sends else per_edge
+        batch = self._cache[2 * kind + tag]
         if batch is None or self._has_long_messages:  # ``wait`` adds requests to the batch of a long message.
             receives = [(peer, pair[tag]) for peer, pair in self._receives.items() if peer not in lost_peers]
-            requests = self._per_edge_sends if per_edge else self._common_sends
-            sends = [(peer, pair[tag]) for peer, pair in requests.items() if peer not in lost_peers]
+            sends = [(peer, pair[tag]) for peer, pair in self._sends[kind].items() if peer not in lost_peers]
             unmatched_sources = (
                 [source for source in self._sources if source not in lost_peers] if self._has_long_messages else ()
             )
-            self._cache[2 * per_edge + tag] = batch = make_batch(receives, sends, dict.fromkeys(unmatched_sources, tag))
+            self._cache[2 * kind + tag] = batch = make_batch(receives, sends, dict.fromkeys(unmatched_sources, tag))
         return batch
 
     def prepare_some_links(
@@ -217,7 +225,7 @@ class Requests:
 
         Tags alternate on each edge by itself, since links may be active in different rounds.
         """
-        requests = self._per_edge_sends if per_edge else self._common_sends
+        requests = self._sends[self._choose_sends(per_edge)]
         tags = [
             (peer, _take_tag(self._receive_counts, peer))
             for peer in sources
@@ -232,6 +240,12 @@ class Requests:
             return make_batch([], sends, dict(tags))
         return make_batch([(peer, self._receives[peer][tag]) for peer, tag in tags], sends)
 
+    def _choose_sends(self, per_edge: bool) -> int:
+        """Return the index in ``_sends`` of the requests that carry the mailbox's present messages."""
+        if per_edge:
+            return 1
+        return 0 if self._mailbox.choose_common_message() is self._mailbox.sent else 2
+
     def take_send_tag(self, target: int) -> int:
         """Count one more message to ``target``, and return the tag that this message must have."""
         return _take_tag(self._send_counts, target)
@@ -242,11 +256,11 @@ class Requests:
 
     def clear_batch_cache(self) -> None:
         """Drop the cached batches, because an edge was given up."""
-        self._cache = [None] * 4
+        self._cache = [None] * 6
 
     def close(self) -> None:
         """Free all requests."""
-        for pairs in (self._receives, self._common_sends, self._per_edge_sends):
+        for pairs in (self._receives, *self._sends):
             for pair in pairs.values():
                 for request in pair:
                     request.Free()

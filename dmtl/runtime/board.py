@@ -13,6 +13,7 @@ import numpy as np
 
 from dmtl.core._batched.ragged import make_layout
 from dmtl.core._batched.values import Batched, Indices
+from dmtl.core.channel import Channel
 from dmtl.core.mailbox import make_silence_marker
 from dmtl.core.node import Node
 from dmtl.core.types import Block, Outbox
@@ -50,6 +51,24 @@ class Board:
         self.is_written[1 : 1 + len(remote_links)] = True
         self.version = 0
         """The number of changes of ``is_written``."""
+        self._is_common = np.zeros(len(self.rows), bool)
+        self._is_common[0] = self._is_common[1 + len(remote_links) :][: len(nodes)] = True
+        self._decoded_rows: dict[Any, tuple[Block, Indices]] = {}
+
+    def decode(self, channel: Channel) -> tuple[Block, Indices]:
+        """Return the rows in use, decoded from a method's own encoding, and the index of each row among these.
+
+        The result is kept until ``forget_decoded_rows``, so that a message is decoded once for all its receivers.
+        """
+        key = channel.compressor, channel.dtype
+        if key not in self._decoded_rows:
+            is_used = self._is_common | self.is_written
+            self._decoded_rows[key] = channel.decode(self.rows[is_used]), is_used.cumsum() - 1
+        return self._decoded_rows[key]
+
+    def forget_decoded_rows(self) -> None:
+        """Drop the result of ``decode``, because there are new messages."""
+        self._decoded_rows.clear()
 
     def find_rows(self, links: Iterable[Link]) -> Indices:
         """Return the row of each link. A link without a row gets row 0, which holds a missing message."""
@@ -138,10 +157,15 @@ class Reader:
             links += [(rank, ALL), *[(source, rank) for source in node.view.sources]]
         return cls(board, links)
 
-    def read(self, out: Block) -> None:
-        """Copy the messages into ``out`` (m, f, d)."""
+    def read(self, out: Block, encoded_channel: Channel | None = None) -> None:
+        """Copy the messages into ``out`` (m, f, d), as they are or as ``encoded_channel`` decodes them."""
         board = self._board
         if self._version != board.version:
             self._version = board.version
             self._rows = np.where(board.is_written[self._edge_rows], self._edge_rows, self._common_rows)
-        board.rows.take(self._rows, 0, out, "clip")  # With "raise" numpy would copy twice.
+        messages = board.rows
+        rows = self._rows
+        if encoded_channel:
+            messages, indices = board.decode(encoded_channel)
+            rows = indices[rows]
+        messages.take(rows, 0, out, "clip")  # With "raise" numpy would copy twice.

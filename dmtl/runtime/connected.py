@@ -282,7 +282,8 @@ class Connected(Backend):
             from dmtl.runtime.links.trace import TracedExchange
 
             size = None if isinstance(unit, Group) and unit.message_bytes else unit.message_bytes
-            self.exchange = TracedExchange(self.exchange, unit.view, size, trace.write)
+            optional_words = unit.channel.optional_words if unit.channel else 0
+            self.exchange = TracedExchange(self.exchange, unit.view, size, trace.write, optional_words)
         if self.plan.conditions.timed or config.seconds:
             from dmtl.runtime.links.pacing import PacedExchange
 

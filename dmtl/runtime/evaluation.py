@@ -55,6 +55,15 @@ class Evaluation:
         return map_nodes(function, self.nodes, self.states)
 
     @cached_property
+    def sent_bytes(self) -> list[int]:
+        """The bytes that each node has sent so far."""
+        whole_bytes = [node.bytes_sent(self.round) for node in self.nodes]
+        if not any(node.channel and node.channel.optional_words for node in self.nodes):
+            return whole_bytes
+        omitted_bytes = self.map_nodes(lambda node, state: state.channel.omitted_bytes)
+        return [whole - (omitted or 0) for whole, omitted in zip(whole_bytes, omitted_bytes, strict=True)]
+
+    @cached_property
     def losses(self) -> list[float]:
         """The training loss of each node."""
         return self.map_nodes(lambda node, state: node.task.loss(node.algorithm._get_iterate(state.model)))

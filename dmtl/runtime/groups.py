@@ -28,11 +28,11 @@ from numpy.typing import NDArray
 from dmtl.core.loop import Stop, run
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Block, Exchange, Outbox, View
+from dmtl.core.types import Block, Exchange, Mat, Outbox, View
 from dmtl.data.collective import Collective
 from dmtl.network.weights import Links
 from dmtl.planner.plan import Plan
-from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content
+from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content, view_content
 from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.board import ALL, Board
@@ -137,6 +137,8 @@ class Group:
         """The rushing ranks of all processes."""
         self.slot, self.dtype = nodes[0].message_format
         """The shape and the dtype of one rank's message."""
+        self.short_slot_length = self.slot[1] - (nodes[0].channel.optional_words if nodes[0].channel else 0)
+        """The numbers of a slot that travel if the rest is 0 in all slots of a message."""
         slots = places.list_slots()
         self.slot_bytes = prod(self.slot) * self.dtype.itemsize
         self.slot_count = int(np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0))
@@ -275,6 +277,7 @@ class _Border:
         self.incoming = [(source, target) for slots in group.incoming_slots.values() for source, target in slots]
         self._group = group
         self._exchange = exchange
+        self._has_optional_parts = group.short_slot_length < group.slot[1]
         self._send_buffer: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
         for message, slots in (
             zip(self._send_buffer, group.outgoing_slots.values(), strict=True) if group.slot_bytes else ()
@@ -287,6 +290,29 @@ class _Border:
         contents = messages[:, 0, LENGTH_BYTES // messages.itemsize : -1]
         return contents.reshape(len(messages), self._group.slot_count, *self._group.slot)
 
+    def _view_short_slots(self, message: Mat, count: int) -> NDArray[Any]:
+        """Return a view (slots, 1, length) of a message that holds ``count`` slots without their optional parts."""
+        length = self._group.short_slot_length
+        return message[0, LENGTH_BYTES // message.itemsize :][: count * length].reshape(count, 1, length)
+
+    def _shorten(self, message: Mat, content: Block) -> None:
+        """Leave the optional parts out of a ``message``, if all are 0. ``content`` is a view of its slots."""
+        length = self._group.short_slot_length
+        if not content[..., length:].any():
+            short_content = self._view_short_slots(message, len(content))
+            short_content[...] = content[..., :length].copy()
+            content = short_content
+        reserve_content(message, content.nbytes)
+
+    def _restore(self, message: Mat, content: Block) -> Block:
+        """Return the whole slots of a received ``message``. ``content`` is a view of them, if they have come whole."""
+        short_content = self._view_short_slots(message, len(content))
+        if len(view_content(message)) != short_content.nbytes:
+            return content
+        whole_content = np.zeros_like(content)
+        whole_content[..., : self._group.short_slot_length] = short_content
+        return whole_content
+
     def _find_link(self, source: int, target: int) -> tuple[int, int]:
         """Return a link that carries the message of a slot. A method may broadcast equal messages link by link."""
         return source, self._group.nodes[source].view.targets[0] if target == ALL else target
@@ -297,10 +323,12 @@ class _Border:
         self._readers = self._readers or [
             board.make_reader([self._find_link(*slot) for slot in slots]) for slots in outgoing_slots
         ]
-        for reader, slots, content in zip(
-            self._readers, outgoing_slots, self._view_slots(self._send_buffer), strict=True
+        for reader, slots, message, content in zip(
+            self._readers, outgoing_slots, self._send_buffer, self._view_slots(self._send_buffer), strict=True
         ):
             reader(content[: len(slots)])
+            if self._has_optional_parts:
+                self._shorten(message, content[: len(slots)])
         self._exchange.send(Outbox((), self._send_buffer))
 
     def receive(self, board: Board | SharedBoard) -> None:
@@ -308,6 +336,11 @@ class _Border:
         inbox = self._exchange.receive()
         start = 0
         contents = self._view_slots(inbox.messages)
-        for slots, content, age in zip(self._group.incoming_slots.values(), contents, inbox.age.tolist(), strict=True):
-            board.write_remote(start, len(slots), content[: len(slots)] if age >= 0 else board.silence)
+        for slots, message, content, age in zip(
+            self._group.incoming_slots.values(), inbox.messages, contents, inbox.age.tolist(), strict=True
+        ):
+            content = content[: len(slots)]
+            if self._has_optional_parts:
+                content = self._restore(message, content)
+            board.write_remote(start, len(slots), content if age >= 0 else board.silence)
             start += len(slots)

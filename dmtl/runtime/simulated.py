@@ -9,16 +9,17 @@ If some ranks are in other processes, a ``Border`` carries the messages between 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from math import prod
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import numpy as np
 
 from dmtl.core._batched.ragged import Layout
 from dmtl.core._batched.values import from_batch
 from dmtl.core.arrays import group_by
+from dmtl.core.channel import Channel
 from dmtl.core.device.lockstep import Lockstep
 from dmtl.core.device.node import DeviceNode
 from dmtl.core.errors import ConfigError, DivergedError
@@ -28,7 +29,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Outbox
 from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, get_round
-from dmtl.runtime._similar_nodes import group_by_degree
+from dmtl.runtime._similar_nodes import group_by_degree, has_pure_components
 from dmtl.runtime.board import Board, Link, Reader, Writer
 
 if TYPE_CHECKING:
@@ -131,10 +132,14 @@ class _Port:
         self.nodes = nodes
         self.rushes = nodes[0].rushing
         self._board = board
-        self._writer = Writer(board, nodes)
+        self.writer = Writer(board, nodes)
         self._reader = Reader.for_nodes(board, nodes)
         self._layout = Layout(np.array([1 + len(node.view.sources) for node in nodes]), sender is nodes[0])
-        self._block = np.zeros((self._layout.total, *board.rows.shape[1:]), board.rows.dtype)
+        channel = nodes[0].channel
+        self.encoded_channel = channel if channel and channel.is_encoded else None
+        """The channel that decodes the board for this port, if the method has an encoding."""
+        shape, dtype = (nodes[0].message_shape, nodes[0].dtype) if self.encoded_channel else nodes[0].message_format
+        self._block = np.zeros((self._layout.total, *shape), dtype)
         self._shares_block = False
         if shared_blocks is not None and not nodes[0].view.colluders:  # Byzantine ranks save their last inbox.
             self._block = shared_blocks.setdefault((self._block.shape, self._block.dtype), self._block)
@@ -157,9 +162,11 @@ class _Port:
             for writer, outbox in zip(self._member_writers, outgoing_messages, strict=True):
                 writer.post(outbox)
         else:
-            self._writer.post(outgoing_messages)
+            self.writer.post(outgoing_messages)
         if self.rushes:  # A rushing node has already received, so its inbox lacks only its own vectors.
-            self._block[self._layout.starts] = self._writer.get_common_messages()
+            messages = self.writer.get_common_messages()
+            channel = self.encoded_channel
+            self._block[self._layout.starts] = channel.decode(messages) if channel else messages
         return state
 
     def receive(self) -> None:
@@ -168,7 +175,7 @@ class _Port:
             self._read_board()
 
     def _read_board(self) -> None:
-        self._reader.read(self._block)
+        self._reader.read(self._block, self.encoded_channel)
         self.inbox = self._complete_inbox
         is_silent = find_silent(self._block)
         if np.count_nonzero(is_silent):
@@ -181,6 +188,31 @@ class _Port:
         if self._shares_block:
             self._read_board()
         return self.sender.step(state, self.inbox)
+
+
+def _find_shared_encoding(port: Any) -> Hashable:
+    """Return what the ports share whose messages can be encoded together, or None if a port must send by itself."""
+    if type(port) is not _Port or type(port.sender) is not Node or port.sender.attack or not port.encoded_channel:
+        return None
+    if not has_pure_components(port.sender):  # A user's method may send a message for each target.
+        return None
+    return port.encoded_channel.compressor, port.encoded_channel.dtype
+
+
+def _send_together(ports: Sequence[_Port], states: Sequence[NodeState]) -> list[NodeState]:
+    """Do what ``send`` does on the ports of single honest nodes, with one call of their common encoding.
+
+    For a short message, such a call takes hardly longer for all nodes than for one.
+    """
+    nodes = [port.nodes[0] for port in ports]
+    channels = [cast(Channel, node.channel) for node in nodes]
+    messages = [node.algorithm.send(state.model, state.view) for node, state in zip(nodes, states, strict=True)]
+    all_words = channels[0].encode(np.array(messages, channels[0].dtype))[:, 0]
+    new_states = []
+    for port, channel, words, state in zip(ports, channels, all_words, states, strict=True):
+        port.writer.post(Outbox((words,)))
+        new_states.append(state._replace(channel=channel.count_omitted_bytes(words, state.channel, state.view.round)))
+    return new_states
 
 
 class LocalRound:
@@ -227,6 +259,11 @@ class LocalRound:
             _Port(self._boards[batch.nodes[0].message_format], batch, self._rushing, self._shared_blocks)
             for batch in batches
         ]
+        senders = [index for index, port in enumerate(self._ports) if not port.rushes]
+        groups = group_by(senders, lambda index: _find_shared_encoding(self._ports[index]))
+        self._separate_senders = groups.pop(None, [])
+        self._encoding_groups = list(groups.values())
+        """The indices of the ports whose messages are encoded in one call, for each encoding."""
 
     def run_round(self, states: Sequence[NodeState]) -> States:
         """Return the states after one round, in the order of the nodes.
@@ -295,7 +332,13 @@ class LocalRound:
     def _send_messages(self, states: list[Any]) -> list[Any]:
         """Let all ports send, and return the states from which they step."""
         ports = self._ports
-        states = [state if port.rushes else port.send(state) for port, state in zip(ports, states, strict=True)]
+        states = list(states)
+        for indices in self._encoding_groups:
+            new_states = _send_together([ports[index] for index in indices], [states[index] for index in indices])
+            for index, state in zip(indices, new_states, strict=True):
+                states[index] = state
+        for index in self._separate_senders:
+            states[index] = ports[index].send(states[index])
         if self._rushing:
             # The board now has the new messages of the others, and the last round's messages of the rushing ranks.
             self._send_across_border()
@@ -312,6 +355,9 @@ class LocalRound:
         """Receive from the other processes, and fill the inboxes of the rushing ports or else of the others."""
         if self._border:
             self._border.receive(next(iter(self._boards.values())))
+        for board in self._boards.values():
+            if type(board) is Board:
+                board.forget_decoded_rows()
         for port in self._ports:
             if port.rushes == to_rushing:
                 port.receive()

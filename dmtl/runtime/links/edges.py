@@ -219,7 +219,9 @@ class Edges:
     def _encode_message(self, rank: int) -> bytes:
         """Return the bytes of the mailbox's message for a neighbour: its separate one, or else the common one."""
         is_separate = self._per_edge and rank in self._target_index
-        message = self._mailbox.edges[self._target_index[rank]] if is_separate else self._mailbox.sent
+        message = (
+            self._mailbox.edges[self._target_index[rank]] if is_separate else self._mailbox.choose_common_message()
+        )
         return (trim_message(message) if self.is_framed else message).tobytes()
 
     def _find_fault(self, link: Link, start_time: float, now: float, is_awaited: bool) -> str:

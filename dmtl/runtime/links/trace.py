@@ -37,11 +37,15 @@ class TracedComm(NamedTuple):
 class TracedExchange(ExchangeWrapper):
     """An exchange that logs every message before it is sent, and the beginning and end of the loop."""
 
-    def __init__(self, exchange: Exchange, view: View, size: int | None, write: Write) -> None:
-        """``size`` is the length of one message in bytes, or None for a ``Group``, whose messages vary in length."""
+    def __init__(self, exchange: Exchange, view: View, size: int | None, write: Write, optional_words: int = 0) -> None:
+        """``size`` is the length of one message in bytes, or None for a ``Group``, whose messages vary in length.
+
+        The last ``optional_words`` of a message for all targets do not travel if they are all 0.
+        """
         super().__init__(exchange)
         self._view = view
         self._size = size
+        self._optional_words = optional_words
         self._write = write
         self._round = 0
 
@@ -50,8 +54,12 @@ class TracedExchange(ExchangeWrapper):
         # All that is logged between "begins" and "ends" belongs to the loop, where no collective call is allowed.
         if self._round == 0:
             self._write("loop", state="begins")
+        omitted_bytes = 0
+        if self._optional_words and outbox.edges is None:
+            optional_part = outbox.common[0][-self._optional_words :]
+            omitted_bytes = 0 if optional_part.any() else optional_part.nbytes
         for row, target in enumerate(self._view.targets if self._size != 0 else ()):
-            size = self._size or trim_message(cast(Block, outbox.edges)[row]).nbytes
+            size = self._size - omitted_bytes if self._size else trim_message(cast(Block, outbox.edges)[row]).nbytes
             self._write("message", round=self._round, source=self._view.rank, target=target, bytes=size)
         self._round += 1
         self._exchange.send(outbox)

@@ -214,7 +214,7 @@ class CourseLog(Observer):
         has_auc = (self._with_auc or self._has_rare_classes) and final_start is not None
         for index, (node, metrics) in enumerate(zip(evaluation.nodes, evaluation.numbers, strict=True)):
             if (rank := node.view.rank) not in self._plan.byzantine:
-                self._rows[rank][round] = {**metrics, **common_metrics, "bytes": node.bytes_sent(round)}
+                self._rows[rank][round] = {**metrics, **common_metrics, "bytes": evaluation.sent_bytes[index]}
                 if has_auc and (auc := measure_auc(self._plan, node, states[index])) is not None:
                     self._rows[rank][round][AUC] = auc
                 self._newest_states[rank] = states, index

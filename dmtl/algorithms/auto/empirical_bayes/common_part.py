@@ -135,7 +135,8 @@ def compute_work_weights(work: Block, is_accepted: Mask) -> Vec:
     At least half of the neighbours whose message ``is_accepted`` (k,) keep the weight 1, however far the way is.
     """
     fold_work = work[..., 0] + DIRECTION_WORK_SHARE * work[..., 1:].sum(axis=2)
-    neighbour_work = np.sqrt(np.square(fold_work).mean(axis=1))  # A plain mean would hide a push on a single fold.
+    # A plain mean would hide a push on a single fold.
+    neighbour_work = np.sqrt(np.square(fold_work).sum(axis=1) / work.shape[1])
     accepted_work = neighbour_work[is_accepted]
     if len(accepted_work) < MIN_COMPARED_NEIGHBOURS:
         return np.ones(len(work))
@@ -216,8 +217,9 @@ def compute_primal_step(
     gradient[:, 0] += frame.ridge * mean_slopes
     moments[:, 1:, 0] *= frame.worth
     eigenvalues, eigenvectors = np.linalg.eigh(moments)
-    factors = np.stack((eigenvalues, np.ones_like(eigenvalues)), axis=-1)
+    factors = np.ones((folds, rows, 2), like=eigenvalues)
+    factors[..., 0] = eigenvalues
     eigen_coordinates = eigenvectors.mT @ gradient
-    eigen_coordinates /= factors @ np.stack((frame.curvature, 2 * DUAL_STEP + frame.ridge))
+    eigen_coordinates /= factors @ np.array((frame.curvature, 2 * DUAL_STEP + frame.ridge), like=factors)
     step: Block = -eigenvectors @ eigen_coordinates
     return step

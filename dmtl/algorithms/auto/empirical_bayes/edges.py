@@ -15,7 +15,8 @@ import numpy as np
 
 from dmtl.algorithms.auto.empirical_bayes.common_part import Frame
 from dmtl.algorithms.auto.empirical_bayes.spectrum import Spectrum
-from dmtl.core.types import Block, Vec
+from dmtl.core._batched.values import is_true_on_any_node
+from dmtl.core.types import Block, Mask, Vec
 
 _MAX_CACHED_NUMBERS = 2**16
 """Larger arrays of all edges, and their intermediate results, do not fit into the processor's cache."""
@@ -33,18 +34,35 @@ def map_edges(compute: Callable[[slice], Block], shape: tuple[int, ...]) -> Bloc
     return parts
 
 
-@np.errstate(over="ignore", invalid="ignore")
-def compute_differences(sent_part: Block, messages: Block, spectrum: Spectrum, frame: Frame) -> tuple[Block, Vec]:
-    """Return the ``sent_part`` (F, 1 + r, d) minus that of each of the ``messages`` (k, f, d), in the rank's frame.
+def split_folds(messages: Block, shape: tuple[int, ...]) -> Block:
+    """Return the common parts (k, F, 1 + r, d) in ``messages`` (k, f, d), each of this ``shape``."""
+    return messages[:, : shape[0] * shape[1]].reshape(len(messages), *shape)
 
-    The second result (k,) has the mean squared norm of each message's differences, or infinity if they overflow.
+
+def pad_directions(array: Block, shape: tuple[int, ...]) -> Block:
+    """Return an ``array`` (..., v, d) in the ``shape`` (..., 1 + r, d), with zeros for the directions that it lacks."""
+    if array.shape == shape:
+        return array
+    padded_array: Block = np.zeros(shape, array.dtype, like=array)
+    padded_array[..., :1, :] = array
+    return padded_array
+
+
+@np.errstate(over="ignore", invalid="ignore")
+def compute_differences(
+    sent_part: Block, received_parts: Block, has_directions: Mask, spectrum: Spectrum, frame: Frame
+) -> tuple[Block, Vec]:
+    """Return the ``sent_part`` (F, v, d) minus each of the ``received_parts`` (k, F, v, d), in the rank's frame.
+
+    Unless a message ``has_directions`` (k,), they count as equal to the rank's own. An attacker gains nothing from
+    that, since it could as well return these. The second result (k,) has the mean squared norm of each message's
+    differences, or infinity if they overflow.
     """
-    received_parts = messages[:, : prod(sent_part.shape[:2])].reshape(len(messages), *sent_part.shape)
     unit = frame.stretch.max()
     # Factors in the shape of a whole message are several times faster than those of one vector.
     whitening = unit / spectrum.scale + np.zeros(sent_part.shape)
     stretch = (frame.stretch / unit + np.zeros(sent_part.shape)).astype(np.float32)
-    axes = _round_axes(spectrum, np.ones_like(spectrum.scale))
+    axes = _round_axes(spectrum, np.ones(len(spectrum.scale)))
 
     def compute(edges: slice) -> Block:
         differences = np.subtract(sent_part, received_parts[edges], dtype=np.float64)
@@ -54,7 +72,9 @@ def compute_differences(sent_part: Block, messages: Block, spectrum: Spectrum, f
         return coordinates
 
     differences = map_edges(compute, received_parts.shape)
-    flat_differences = differences.reshape(len(messages), sent_part.size)
+    if sent_part.shape[1] > 1 and is_true_on_any_node(np.count_nonzero(has_directions) < len(has_directions)):
+        differences[:, :, 1:] = np.where(has_directions[:, None, None, None], differences[:, :, 1:], 0)
+    flat_differences = differences.reshape(len(differences), sent_part.size)
     squares = np.vecdot(flat_differences, flat_differences).astype(np.float64) / prod(sent_part.shape[:2])
     return differences, np.where(np.isfinite(squares), squares, np.inf)
 

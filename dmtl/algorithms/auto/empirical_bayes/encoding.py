@@ -5,12 +5,15 @@ radius of its values in all folds, and four bits for its place in each fold. The
 whatever the unit of the number. The rounding of a centre only adds to the radius. A message depends on no earlier one,
 so it may be late or lost. Sealed records lose nothing, and neither does a message that only repeats one number, as the
 checks of a stopping rule do.
+
+The bytes of the directions come last. They are all 0 if the directions are, and then they do not travel.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cache, cached_property
+from math import prod
 from typing import Any, ClassVar
 
 import numpy as np
@@ -21,6 +24,9 @@ from dmtl.core.types import Block, Compressor, Mat
 from dmtl.network.compressors._numbers import as_float32
 
 _MAX_CODE = 15
+_CODE_PAIRS = np.stack(np.divmod(np.arange(256), _MAX_CODE + 1), axis=1).astype(np.uint8).view(np.uint16)[:, 0]
+"""The two codes in each value of a byte, as the two bytes of one number."""
+_WORD_BYTES = 4
 _HEADER_FLOATS = 2
 """A record begins with its author and its edition, which precede its signature."""
 
@@ -56,35 +62,44 @@ class FoldEncoding(Compressor):
         """Return the bytes of a whole message."""
         return _make_layout(self, np.dtype(dtype)).itemsize
 
+    def _count_optional_bytes(self, dtype: DTypeLike) -> int:
+        layout: Any = _make_layout(self, np.dtype(dtype))
+        return layout.itemsize - layout.fields["direction_codes"][1] if self.folds else 0
+
     @np.errstate(all="ignore")  # A number that is not finite spoils its centre, so the receiver rejects the message.
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> NDArray[np.uint8]:
         """Encode the flat messages ``vectors`` (m, f d)."""
         votes_start, others_start, records_start = self._bounds
         packed = np.zeros(len(vectors), _make_layout(self, vectors.dtype))
-        packed["others"] = vectors[:, others_start:records_start]
+        if others_start < records_start:
+            packed["others"] = vectors[:, others_start:records_start]
         if self.folds:
-            self._pack_folds(vectors[:, :votes_start].reshape(len(vectors), self.folds, self.fold_vectors, -1), packed)
+            folds = vectors[:, :votes_start].reshape(len(vectors), self.folds, self.fold_vectors, -1)
+            has_directions = np.count_nonzero(folds[:, 0, 1:, 0]) or folds[:, :, 1:].any()  # The first test is faster.
+            self._pack_folds(folds if has_directions else folds[:, :, :1], packed)
             packed["votes"] = vectors[:, votes_start : votes_start + len(VOTE_WIDTHS)]
         if self.records[0]:
             headers, signatures, payloads = self._split_records(vectors)
             packed["headers"] = headers
             packed["signatures"] = np.fmin(np.fmax(signatures, 0), np.iinfo(np.uint16).max)
             packed["payloads"] = payloads
-        if (vectors[:, 0] == vectors[:, -1]).any():
+        if np.count_nonzero(vectors[:, 0] == vectors[:, -1]):
             packed["is_constant"] = (vectors == vectors[:, :1]).all(axis=1)
             packed["unit"] = np.where(packed["is_constant"], vectors[:, 0], packed["unit"])
-        return packed.view(np.uint8).reshape(len(vectors), -1)
+        return np.frombuffer(packed, np.uint8).reshape(len(vectors), -1)
 
     @np.errstate(all="ignore")
     def unpack(self, raw: NDArray[np.uint8], d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         """Decode the bytes ``raw`` (m, size) into flat messages (m, f d)."""
         votes_start, others_start, records_start = self._bounds
-        packed = np.frombuffer(raw.tobytes(), _make_layout(self, np.dtype(dtype)))
-        vectors = np.empty((len(raw), d), dtype)
-        vectors[:, votes_start:] = 0
-        vectors[:, others_start:records_start] = packed["others"]
+        packed = np.frombuffer(np.ascontiguousarray(raw), _make_layout(self, np.dtype(dtype)))
+        vectors = np.zeros((len(raw), d), dtype)
+        if others_start < records_start:
+            vectors[:, others_start:records_start] = packed["others"]
         if self.folds:
-            self._unpack_folds(packed, vectors[:, :votes_start].reshape(len(raw), self.folds, -1))
+            folds = vectors[:, :votes_start].reshape(len(raw), self.folds, self.fold_vectors, -1)
+            has_directions = np.count_nonzero(packed["direction_radii"]) or np.count_nonzero(packed["directions"])
+            self._unpack_folds(packed, folds if has_directions else folds[:, :, :1])
             vectors[:, votes_start : votes_start + len(VOTE_WIDTHS)] = packed["votes"]
         if self.records[0]:
             for part, name in zip(self._split_records(vectors), ("headers", "signatures", "payloads"), strict=True):
@@ -100,75 +115,99 @@ class FoldEncoding(Compressor):
         return np.split(records, [_HEADER_FLOATS, _HEADER_FLOATS + signature_length], axis=2)
 
     def _pack_folds(self, folds: Block, packed: NDArray[Any]) -> None:
-        """Write the ``folds`` (m, F, 1 + r, d) into the fields of ``packed`` (m,)."""
-        count = len(folds)
-        slope_count = self.shape[1] - self.intercepts
-        lows = folds.min(axis=1)
-        highs = folds.max(axis=1)
+        """Write the ``folds`` (m, F, v, d) into the fields of ``packed`` (m,). With v = 1 the directions stay 0."""
+        count, _, vector_count, d = folds.shape
+        slope_count = d - self.intercepts
+        folds = np.ascontiguousarray(folds.swapaxes(0, 1))  # Each step below then runs over long rows.
+        lows = np.minimum.reduce(folds)
+        highs = np.maximum.reduce(folds)
         # In this unit, single precision holds the numbers of a run in double precision too.
-        packed["unit"] = np.ldexp(0.5, np.frexp(np.maximum(highs, -lows).max(axis=(1, 2)))[1])
+        packed["unit"] = np.ldexp(0.5, np.frexp(np.maximum.reduce(np.maximum(highs, -lows), (1, 2)))[1])
         units = packed["unit"][:, None, None]
         lows /= units
         highs /= units
         centres = (lows + highs) / 2
         packed["slopes"] = centres[:, 0, :slope_count]
         packed["intercepts"] = centres[:, 0, slope_count:]
-        packed["directions"] = _to_bfloat16(centres[:, 1:, :slope_count], 0)
-        centres = self._read_centres(packed)
+        if vector_count > 1:
+            packed["directions"] = _to_bfloat16(centres[:, 1:, :slope_count], 0)
+        centres = self._read_centres(packed, vector_count)
         radii = np.maximum(highs - centres, centres - lows)
         packed["mean_radii"] = radii[:, 0]
-        packed["direction_radii"] = _to_bfloat16(radii[:, 1:, :slope_count], 0xFFFF)
+        if vector_count > 1:
+            packed["direction_radii"] = _to_bfloat16(radii[:, 1:, :slope_count], 0xFFFF)
         lows, steps = self._read_scales(packed, centres)
-        places = ((folds.reshape(count, self.folds, -1) - lows) / steps).reshape(count, -1)
-        codes = np.zeros((count, 2, packed["codes"].shape[1]), np.uint8)
-        codes.reshape(count, -1)[:, : places.shape[1]] = np.fmin(np.fmax(places + 0.5, 0), _MAX_CODE)
-        packed["codes"] = codes[:, 0] * (_MAX_CODE + 1) + codes[:, 1]
+        places = folds - lows
+        places /= steps
+        places += 0.5
+        codes = np.zeros((count, 2 * self._count_code_bytes(self.fold_vectors)), np.uint8)
+        # A radius of 0 gives NaN, which becomes the code 0.
+        self._arrange_codes(codes, vector_count)[...] = np.fmin(np.fmax(places, 0, out=places), _MAX_CODE, out=places)
+        pairs = codes[:, ::2] * (_MAX_CODE + 1) + codes[:, 1::2]
+        packed["mean_codes"] = pairs[:, : self._count_code_bytes(1)]
+        packed["direction_codes"] = pairs[:, self._count_code_bytes(1) :]
 
     def _unpack_folds(self, packed: NDArray[Any], folds: Block) -> None:
-        """Write the values of ``packed`` (m,) into the flat ``folds`` (m, F, (1 + r) d)."""
-        lows, steps = self._read_scales(packed, self._read_centres(packed))
-        pairs = packed["codes"]
-        codes = np.concatenate((pairs >> 4, pairs & _MAX_CODE), axis=1)
-        folds[...] = codes[:, : folds[0].size].reshape(folds.shape)
-        folds *= steps
-        folds += lows
+        """Write the values of ``packed`` (m,) into the ``folds`` (m, F, v, d)."""
+        vector_count = folds.shape[2]
+        lows, steps = self._read_scales(packed, self._read_centres(packed, vector_count))
+        pairs = packed["mean_codes"]
+        if vector_count > 1:
+            pairs = np.concatenate((pairs, packed["direction_codes"]), axis=1)
+        values = self._arrange_codes(_CODE_PAIRS.take(pairs).view(np.uint8), vector_count).astype(folds.dtype, "C")
+        values *= steps
+        values += lows
+        folds[...] = values.swapaxes(0, 1)
 
-    def _read_centres(self, packed: NDArray[Any]) -> Block:
-        """Return the centres (m, 1 + r, d) in the unit of their message. Directions have no intercepts."""
+    def _count_code_bytes(self, vector_count: int) -> int:
+        """Return the bytes of the codes for the first vectors of all folds."""
+        return -(-vector_count * self.folds * self.shape[1] // 2)
+
+    def _arrange_codes(self, codes: NDArray[np.uint8], vector_count: int) -> NDArray[np.uint8]:
+        """Return a view (F, m, v, d) of the flat ``codes`` of m messages, in which those of the means come first."""
+        shape = len(codes), vector_count, self.folds, self.shape[1]
+        return codes[:, : prod(shape[1:])].reshape(shape).transpose(2, 0, 1, 3)
+
+    def _read_centres(self, packed: NDArray[Any], vector_count: int) -> Block:
+        """Return the centres (m, v, d) in the unit of their message. Directions have no intercepts."""
         slope_count = self.shape[1] - self.intercepts
-        centres = np.zeros((len(packed), self.fold_vectors, self.shape[1]), packed.dtype["unit"])
+        intercepts = packed["intercepts"]
+        centres = np.zeros((len(packed), vector_count, self.shape[1]), intercepts.dtype)
         centres[:, 0, :slope_count] = packed["slopes"]
-        centres[:, 0, slope_count:] = packed["intercepts"]
-        centres[:, 1:, :slope_count] = as_float32(packed["directions"])
+        centres[:, 0, slope_count:] = intercepts
+        if vector_count > 1:
+            centres[:, 1:, :slope_count] = as_float32(packed["directions"])
         return centres
 
     def _read_scales(self, packed: NDArray[Any], centres: Block) -> tuple[Block, Block]:
-        """Return the values (m, 1, (1 + r) d) of the code 0, and the steps from one code to the next."""
+        """Return the values (m, v, d) of the code 0, and the steps from one code to the next."""
         radii = np.zeros(centres.shape, centres.dtype)
         radii[:, 0] = packed["mean_radii"]
-        radii[:, 1:, : self.shape[1] - self.intercepts] = as_float32(packed["direction_radii"])
+        if radii.shape[1] > 1:
+            radii[:, 1:, : self.shape[1] - self.intercepts] = as_float32(packed["direction_radii"])
         units = packed["unit"][:, None, None]
-        shape = len(packed), 1, -1
-        return ((centres - radii) * units).reshape(shape), (radii * (units * (2 / _MAX_CODE))).reshape(shape)
+        return (centres - radii) * units, radii * (units * (2 / _MAX_CODE))
 
 
 @cache
 def _make_layout(encoding: FoldEncoding, dtype: np.dtype[Any]) -> np.dtype[Any]:
-    """Return the fields of a packed message of a run in this precision. The last one holds floating-point numbers."""
+    """Return the fields of a packed message of a run in this precision.
+
+    Those of the directions, and those before them, each fill whole words and end with floating-point numbers.
+    """
     d = encoding.shape[1]
-    fold_length, others_start, records_start = encoding._bounds
+    _, others_start, records_start = encoding._bounds
     slope_count = d - encoding.intercepts
-    direction_shape = encoding.fold_vectors - 1, slope_count
+    mean_code_bytes = encoding._count_code_bytes(1)
     fields: list[tuple[Any, ...]] = [
-        ("is_constant", np.uint8),
         ("unit", dtype),  # The unit of the folds, or the number of a constant message.
+        ("is_constant", np.uint8),
+        ("mean_codes", np.uint8, (mean_code_bytes,)),
+        ("mean_padding", np.uint8, (-(1 + mean_code_bytes) % _WORD_BYTES,)),
         ("others", dtype, (records_start - others_start,)),
     ]
     if encoding.folds:
         fields += [
-            ("codes", np.uint8, (-(-fold_length // 2),)),
-            ("directions", np.uint16, direction_shape),
-            ("direction_radii", np.uint16, direction_shape),
             ("intercepts", dtype, (encoding.intercepts,)),  # They may be far larger than the noise.
             ("slopes", np.float32, (slope_count,)),
             ("mean_radii", np.float32, (d,)),
@@ -180,6 +219,15 @@ def _make_layout(encoding: FoldEncoding, dtype: np.dtype[Any]) -> np.dtype[Any]:
             ("signatures", np.uint16, (count, signature_length)),
             ("headers", np.float32, (count, _HEADER_FLOATS)),
             ("payloads", np.float32, (count, length - _HEADER_FLOATS - signature_length)),
+        ]
+    if encoding.folds:
+        direction_code_bytes = encoding._count_code_bytes(encoding.fold_vectors) - mean_code_bytes
+        direction_shape = encoding.fold_vectors - 1, slope_count
+        fields += [
+            ("direction_codes", np.uint8, (direction_code_bytes,)),
+            ("direction_padding", np.uint8, (-direction_code_bytes % _WORD_BYTES,)),
+            ("directions", np.uint16, direction_shape),
+            ("direction_radii", np.uint16, direction_shape),
         ]
     return np.dtype(fields)
 

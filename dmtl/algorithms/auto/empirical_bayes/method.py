@@ -25,7 +25,13 @@ from dmtl.algorithms.auto.empirical_bayes.common_part import (
     mark_supported_forces,
     update_duals,
 )
-from dmtl.algorithms.auto.empirical_bayes.edges import compute_differences, convert_duals, map_edges
+from dmtl.algorithms.auto.empirical_bayes.edges import (
+    compute_differences,
+    convert_duals,
+    map_edges,
+    pad_directions,
+    split_folds,
+)
 from dmtl.algorithms.auto.empirical_bayes.encoding import FoldEncoding
 from dmtl.algorithms.auto.empirical_bayes.hedging import (
     choose_posterior_share,
@@ -50,10 +56,11 @@ from dmtl.algorithms.auto.empirical_bayes.votes import (
     aggregate_votes,
     clip_hyperparameters,
     mark_valid_votes,
+    rejects_directions,
 )
 from dmtl.algorithms.auto.feature_scales import LOG_ODDS_OF_KEEPING
 from dmtl.core._batched.groups import call_by_branch
-from dmtl.core._batched.values import each, number
+from dmtl.core._batched.values import each, is_true_on_any_node, number
 from dmtl.core._claim import CHECKED_PRIOR, Claim
 from dmtl.core._inference import Caution
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -132,7 +139,8 @@ class EmpiricalBayes(Algorithm[State]):
     rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
-    ranks gossip by a clipped mean around the median, in the first 60 rounds.
+    ranks gossip by a clipped mean around the median, in the first 60 rounds. While the agreed log beta is below -1.5,
+    a rank keeps its directions as they are, and does not send them. Nor does it move them if most neighbours send none.
     A task with far less noise than a typical one stays near its local model.
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
@@ -173,7 +181,7 @@ class EmpiricalBayes(Algorithm[State]):
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 for 7 folds. With sealed=true also three
     records of at most 2 d + 66 numbers. Otherwise the first message holds the local model.
     A number of a copy travels as four bits, which place it within its range in all copies. For 7 folds that is about a
-    seventh of the bytes of doubles. --compress replaces this encoding.
+    seventh of the bytes of doubles, or a twentieth without the directions. --compress replaces this encoding.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
     with a covariance of low rank; the bounded duals are those of 'network-lasso'.
     """
@@ -292,7 +300,11 @@ class EmpiricalBayes(Algorithm[State]):
 
     def acceptance(self, state: State, messages: Block) -> Vec:
         """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) among honest ones."""
-        _, squared_distances = compute_differences(state.ahead, messages, state.spectrum, state.frame)
+        vectors = slice(1 if rejects_directions(state.relation) else None)
+        parts = split_folds(messages, state.ahead.shape)
+        _, squared_distances = compute_differences(
+            state.ahead[:, vectors], parts[:, :, vectors], _mark_directions(parts, state), state.spectrum, state.frame
+        )
         return compute_trust(squared_distances, 0.0, state.frame) * mark_valid_votes(_get_votes(state, messages))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -332,7 +344,10 @@ class EmpiricalBayes(Algorithm[State]):
             if self._is_hedged:
                 agreed_hyper = each(widen_class_prior, agreed_hyper, state.x.astype(np.float64), task)
             state = _adopt_hyperparameters(state, agreed_hyper, task)
-        state = _update_common_part(state, inbox, is_valid, screen_trust, task, fold, self._is_hedged)
+        parts = split_folds(inbox.flat.reshape(len(inbox.flat), -1, task.dim), state.ahead.shape)
+        state = call_by_branch(
+            _update_common_part, state, parts, inbox.age >= 0, is_valid, screen_trust, task, fold, self._is_hedged
+        )
         if round_in_stage < STAGE_ROUNDS - 1:
             return state
         previous_model = state.x
@@ -425,8 +440,15 @@ def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihoo
     frame = Frame.build(spectrum, hyper, len(state.trust))
     duals = state.duals
     if state.round > 1:  # Until then they are 0.
-        duals = convert_duals(duals, state.spectrum, state.frame, spectrum, frame)
+        duals = call_by_branch(_carry_over_duals, state, spectrum, frame)
     return state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame, duals=duals)
+
+
+def _carry_over_duals(state: State, spectrum: Spectrum, frame: Frame) -> Block:
+    """Return the duals of the last stage in the ``frame`` of the next one."""
+    vectors = slice(1 if rejects_directions(state.relation) else None)  # The duals of rejected directions are 0.
+    duals = convert_duals(state.duals[:, :, vectors], state.spectrum, state.frame, spectrum, frame)
+    return pad_directions(duals, state.duals.shape)
 
 
 def _choose_first_scales(state: State, local_models: Mat, task: Likelihood, fold: int) -> State:
@@ -452,14 +474,46 @@ class UnhedgedBayes(EmpiricalBayes):
     _is_hedged: ClassVar[bool] = False
 
 
+def _mark_directions(parts: Block, state: State) -> Mask:
+    """Return a mask (k,) of the common ``parts`` (k, F, 1 + r, d) whose senders have not omitted their directions.
+
+    Zeros stand for omitted ones. In the first stage they only show that a sender has not begun yet.
+    """
+    has_directions: Mask = parts[:, 0, 1:].any(axis=(1, 2)) | (state.round < STAGE_ROUNDS)
+    return has_directions
+
+
+def _can_move_directions(has_directions: Mask, is_valid: Mask) -> bool:
+    """Return whether the rank and at least half of its valid neighbours have sent directions, by a mask (1 + k,).
+
+    Otherwise a few false neighbours could turn them unopposed.
+    """
+    sender_count = np.count_nonzero(has_directions[1:] & is_valid)
+    return bool(has_directions[0] & (2 * sender_count >= np.count_nonzero(is_valid)))
+
+
 def _update_common_part(
-    state: State, inbox: Inbox, is_valid: Mask, screen_trust: Vec, task: Likelihood, fold: int, is_hedged: bool
+    state: State,
+    parts: Block,
+    has_arrived: Mask,
+    is_valid: Mask,
+    screen_trust: Vec,
+    task: Likelihood,
+    fold: int,
+    is_hedged: bool,
 ) -> State:
-    """Return the state after one primal-dual step on the common part."""
+    """Return the state after one primal-dual step on the common part.
+
+    ``parts`` (1 + k, F, 1 + r, d) are the common parts in the messages, the rank's own first. Rejected directions are
+    neither moved nor sent. They stay in the prior, so that later votes can take them up again.
+    """
     frame = state.frame
     slope_count = task.dim - task.intercepts
+    is_rejected = bool(rejects_directions(state.relation))
+    has_directions = _mark_directions(parts, state)
+    vectors = slice(None if not is_rejected and _can_move_directions(has_directions, is_valid) else 1)
     # The means without their intercepts are appended, so that one product converts everything.
-    extended_part = np.concatenate((state.common, state.common[:, :1]), axis=1)
+    extended_part = np.concatenate((state.common[:, vectors], state.common[:, :1]), axis=1)
     extended_part[:, -1, slope_count:] = 0
     if is_hedged and len(state.spectrum.scores) == 1:
         hyper = Hyperparameters(*state.relation)
@@ -467,34 +521,47 @@ def _update_common_part(
     extended_part = state.spectrum.to_eigenbasis(extended_part) * frame.stretch
     common_in_frame = extended_part[:, :-1]
     # Both ends of an edge compare the same rounded numbers, so their duals average the rounding out over the rounds.
-    sent_part = inbox.flat[0][: state.ahead.size].reshape(state.ahead.shape)
-    differences, squared_distances = compute_differences(sent_part, inbox.messages, state.spectrum, frame)
+    differences, squared_distances = compute_differences(
+        parts[0, :, vectors], parts[1:, :, vectors], has_directions[1:], state.spectrum, frame
+    )
     is_usable = is_valid & (squared_distances < np.inf)
-    differences[~is_usable] = 0
-    squared_distances = np.where(is_usable, squared_distances, 0.0)
-    screen_trust = screen_trust * is_usable
+    if is_true_on_any_node(~is_usable.all()):
+        differences[~is_usable] = 0
+        squared_distances = np.where(is_usable, squared_distances, 0.0)
+        screen_trust = screen_trust * is_usable
     compute_median = _compute_upper_median if is_hedged else compute_lower_median
-    trust = compute_trust(squared_distances, compute_median(squared_distances[screen_trust > 0]), frame) * screen_trust
+    is_trusted = screen_trust > 0
+    trust = compute_trust(squared_distances, compute_median(squared_distances[is_trusted]), frame) * screen_trust
     # The dual of a missing message only decays, because a single lost message must not erase it.
-    dual_trust = np.where(inbox.age >= 0, trust, 1.0)
+    dual_trust = np.where(has_arrived, trust, 1.0)
+    old_duals = state.duals[:, :, vectors]
     duals = map_edges(
-        lambda edges: update_duals(state.duals[edges], differences[edges], dual_trust[edges], common_in_frame, frame),
+        lambda edges: update_duals(old_duals[edges], differences[edges], dual_trust[edges], common_in_frame, frame),
         differences.shape,
     )
-    work = state.edge_work + np.zeros(duals.shape[:-1])  # A state of an earlier release has a single 0.
+    work = state.edge_work + np.zeros(state.duals.shape[:-1], like=duals)  # An earlier release stored a single 0.
     weights = np.ones(len(duals))
-    if is_hedged:
+    if is_hedged and len(duals) >= MIN_COMPARED_NEIGHBOURS:
         is_supported = mark_supported_forces(duals, common_in_frame, extended_part[:, -1], fold, frame)
-        weights = np.where(is_supported, 1.0, compute_work_weights(work, screen_trust > 0))
+        weights = np.where(is_supported, 1.0, compute_work_weights(work, is_trusted))
     step_in_frame = compute_primal_step(common_in_frame, extended_part[:, -1], duals, weights, fold, frame)
     if is_hedged:
-        state = state._replace(edge_work=add_work(work, duals, step_in_frame, frame))
+        work[..., vectors] = add_work(work[..., vectors], duals, step_in_frame, frame)
     step_in_frame *= 1 / frame.stretch
-    step = state.spectrum.from_eigenbasis(step_in_frame)
+    step = pad_directions(state.spectrum.from_eigenbasis(step_in_frame), state.common.shape)
     step[:, 1:, slope_count:] = 0
     common_part = state.common + step
     extrapolated_part = np.add(common_part, step, out=step).astype(state.x.dtype, copy=False)
-    return state._replace(round=state.round + 1, common=common_part, ahead=extrapolated_part, duals=duals, trust=trust)
+    if is_rejected:
+        extrapolated_part[:, 1:] = 0
+    return state._replace(
+        round=state.round + 1,
+        common=common_part,
+        ahead=extrapolated_part,
+        duals=pad_directions(duals, state.duals.shape),
+        trust=trust,
+        edge_work=work,
+    )
 
 
 def _clip_noise_var(log_typical_var: float, log_local_var: float) -> float:

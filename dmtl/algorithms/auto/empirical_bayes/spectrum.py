@@ -226,5 +226,6 @@ def _multiply_by_kronecker(vectors: Mat, features: Mat, scores: Mat) -> Mat:
     if q * c <= _FEW_PARAMETERS and vectors.size > (q * c) ** 2:
         product = (features[:, None, :, None] * scores[:, None]).reshape(q * c, q * c)
         return (vectors.reshape(-1, q * c) @ product).reshape(vectors.shape)
-    score_rows: Mat = vectors.reshape(-1, q, c).mT.reshape(-1, q)
-    return ((score_rows @ features).reshape(-1, c, q).mT @ scores).reshape(vectors.shape)
+    # With the scores as the first axis, each factor takes one product for all vectors.
+    score_rows: Mat = vectors.reshape(-1, c).T.reshape(-1, q)
+    return ((score_rows @ features).reshape(c, -1).T @ scores).reshape(vectors.shape)

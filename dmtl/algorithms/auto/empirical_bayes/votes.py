@@ -51,6 +51,13 @@ _MAX_WIDENING = 1.5
 _MAX_MEAN_SCALE = 2.0
 _MAX_LOG_DIRECTION_VAR = 0.5
 """Directions have a length of their own, so their variance only has to be able to shrink them."""
+_REJECTED_LOG_DIRECTION_VAR = -1.5
+"""Below this the votes reject the directions. On tables that gain from them, the agreed value stays above -1."""
+
+
+def rejects_directions(vote: Vec) -> bool:
+    """Return whether a ``vote`` (8,) gives the common directions too little variance to be worth learning."""
+    return Hyperparameters(*vote).log_direction_var < _REJECTED_LOG_DIRECTION_VAR
 
 
 def mark_valid_votes(votes: Mat) -> Mask:

@@ -30,7 +30,7 @@ def test_differences_keep_their_digits_in_any_units(loss, unit, offset):
     parts = sent_part + unit * np.random.default_rng(0).normal(size=(4, *sent_part.shape))
     expected = state.spectrum.to_eigenbasis(sent_part - parts) * frame.stretch
     parts[3] = 1e99 * unit
-    differences, squares = compute_differences(sent_part, parts.reshape(4, -1, len(state.x)), state.spectrum, frame)
+    differences, squares = compute_differences(sent_part, parts, np.ones(4, bool), state.spectrum, frame)
     assert differences.dtype == np.float32
     np.testing.assert_allclose(differences[:3], expected[:3], atol=1e-5 * np.abs(expected).max())
     np.testing.assert_allclose(squares, [*np.square(expected[:3]).sum(axis=3).mean(axis=(1, 2)), np.inf], rtol=1e-5)
