@@ -1,4 +1,4 @@
-"""The estimators on the matrices of scipy.sparse."""
+"""The estimators and ``simulate`` on the matrices of scipy.sparse."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from scipy import sparse
 
 pytest.importorskip("sklearn")
 
+import dmtl
 from dmtl import MultiTaskClassifier, MultiTaskRegressor
 
 
@@ -45,3 +46,21 @@ def test_wide_rows_are_never_made_dense():
     tracemalloc.stop()
     assert peak < 800 * 10_000 * 8 * 0.75
     assert np.mean((model.predict(x[800:], tasks[800:]) - y[800:]) ** 2) < 0.05
+
+
+def test_simulate_keeps_wide_rows_sparse_and_leaves_them_unchanged():
+    x, y, _ = draw_rows(10_000, rows=500)
+    stored_entries = x.data.copy()
+    tasks = [(x[rank:400:4], y[rank:400:4], x[400:].tocoo(), y[400:]) for rank in range(4)]
+    tracemalloc.start()
+    result = dmtl.simulate("complete", tasks, "local:best=true")
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert peak < 800 * 10_000 * 8 * 0.75
+    np.testing.assert_array_equal(x.data, stored_entries)
+    predicted = result.predict(x[400:], 1)
+    np.testing.assert_allclose(predicted, result.predict(x[400:].toarray(), 1), atol=1e-10)
+    assert np.mean((predicted - y[400:]) ** 2) < 0.05
+    x.data[0] = np.inf
+    with pytest.raises(dmtl.ConfigError, match="infinite"):
+        dmtl.simulate("complete", [(x, y)] * 2)

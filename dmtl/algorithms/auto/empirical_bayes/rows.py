@@ -29,6 +29,25 @@ _CHUNK_COLUMNS = 512
 """The number of columns that are made dense at a time."""
 
 
+class Centring(NamedTuple):
+    """The matrix (n, n) that centres rows and multiplies them by the roots of their weights, in time linear in n."""
+
+    roots: Mat
+    """(n, 1)"""
+    shares: Vec
+    """(n,) The share of each row in the mean, or 0 without an intercept."""
+
+    def multiply(self, columns: Mat) -> Mat:
+        """Return the matrix times ``columns`` (n, k)."""
+        return self.roots * (columns - self.shares @ columns)
+
+    def multiply_transposed(self, columns: Mat) -> Mat:
+        """Return the transposed matrix times ``columns`` (n, k)."""
+        weighted_columns = self.roots * columns
+        products: Mat = weighted_columns - self.shares[:, None] * weighted_columns.sum(axis=0)
+        return products
+
+
 class Rows(NamedTuple):
     """The regression problem y = left x w + noise.
 
@@ -37,8 +56,8 @@ class Rows(NamedTuple):
 
     x: Any
     """(n, p)"""
-    left: Mat | None
-    """(n, n) The weighting and centring matrix, or None for a dense ``x``, which is already multiplied by it."""
+    left: Centring | None
+    """The weighting and centring matrix, or None for a dense ``x``, which is already multiplied by it."""
     y: Mat
     """(n, c)"""
     outside: float
@@ -85,7 +104,7 @@ class Rows(NamedTuple):
         return self._weight_and_centre(self.x @ slopes if columns is None else self._select_columns(columns) @ slopes)
 
     def _weight_and_centre(self, scores: Mat) -> Mat:
-        return scores if self.left is None else self.left @ scores
+        return scores if self.left is None else self.left.multiply(scores)
 
     def _select_columns(self, columns: NDArray[np.intp]) -> Any:
         """Return some columns of ``x``, without a copy if they are all."""
@@ -94,15 +113,15 @@ class Rows(NamedTuple):
 
     def _compute_kernel(self, x: Any) -> Mat:
         """Return the Gram matrix (n, n) of the weighted and centred rows of ``x`` (n, k)."""
-        kernel: Mat = x @ x.T if self.left is None else self.left @ (x @ x.T).toarray() @ self.left.T
-        return kernel
+        kernel: Mat = x @ x.T if self.left is None else (x @ x.T).toarray()
+        return self._weight_and_centre(self._weight_and_centre(kernel).T)
 
     def correlate(self, residuals: Mat) -> Mat:
         """Return the inner products (p, r) of the columns with ``residuals`` (n, r)."""
         if self.left is None:  # For few residuals, vector products take half the time of a matrix product.
             products: Mat = (residuals.T.copy()[:, None] @ self.x)[:, 0].T
         else:
-            products = self.x.T @ (self.left.T @ residuals)
+            products = self.x.T @ self.left.multiply_transposed(residuals)
         return products
 
     def take(self, columns: NDArray[np.intp]) -> Mat:
@@ -172,12 +191,21 @@ class Rows(NamedTuple):
         inverse = rows.invert_ridge_kernel()[0]
         variances = np.ones(len(self.power))
         varying_columns = np.flatnonzero(self.power)
-        for start in range(0, len(varying_columns), _CHUNK_COLUMNS):
-            columns = self.take(varying_columns[start : start + _CHUNK_COLUMNS])
-            variances[varying_columns[start : start + _CHUNK_COLUMNS]] = np.vecdot(columns.T, columns.T @ inverse)
+        variances[varying_columns] = self._compute_quadratic_forms(inverse, varying_columns)
         variances[varying_columns] *= np.maximum(1 - prior_variances * variances, ROUNDING)[varying_columns]
         z: Vec = np.linalg.norm(self.correlate(inverse @ self.y), axis=1) / np.sqrt(variances) * (self.power > 0)
         return z
+
+    def _compute_quadratic_forms(self, matrix: Mat, columns: NDArray[np.intp]) -> Vec:
+        """Return z'Az (k,) for each of k weighted and centred ``columns`` z, and a symmetric ``matrix`` A (n, n)."""
+        if self.left is not None:
+            matrix = np.ascontiguousarray(self.left.multiply_transposed(self.left.multiply_transposed(matrix).T))
+        forms = np.empty(len(columns))
+        for start in range(0, len(columns), _CHUNK_COLUMNS):
+            chunk = slice(start, start + _CHUNK_COLUMNS)
+            x = self.x[:, columns[chunk]].T
+            forms[chunk] = np.vecdot(x, x @ matrix) if self.left is None else x.multiply(x @ matrix).sum(axis=1)
+        return forms
 
     def to_model(self, slopes: Mat) -> Vec:
         """Return the task's model (d,) with these ``slopes`` (p, c), and the intercepts that fit the mean row."""
@@ -262,7 +290,7 @@ def build_least_squares_rows(task: Likelihood, local_model: Vec) -> Rows:
     if len(y) <= len(squares):
         if not is_sparse(x):
             return Rows(np.asfortranarray(weight_roots * x), None, y, 0.0, *common_fields)
-        return Rows(x, weight_roots * (np.eye(len(y)) - weight_shares), y, 0.0, *common_fields)
+        return Rows(x, Centring(weight_roots, weight_shares), y, 0.0, *common_fields)
     lengths = np.sqrt(squares)
     inverse_lengths = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
     products = compute_weighted_gram(x, weights) - weights.sum() * np.outer(offset, offset)
