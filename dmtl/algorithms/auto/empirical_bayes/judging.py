@@ -13,7 +13,8 @@ ranks are honest, but nothing protects their evidence. So ``limit_move`` shorten
 
 from __future__ import annotations
 
-from functools import cached_property
+from collections.abc import Callable
+from functools import cached_property, partial
 from typing import NamedTuple
 
 import numpy as np
@@ -32,6 +33,7 @@ from dmtl.algorithms.auto.empirical_bayes.candidates import (
 )
 from dmtl.algorithms.auto.empirical_bayes.records import HEADER_LENGTH
 from dmtl.algorithms.auto.empirical_bayes.rows import Rows, build_least_squares_rows, fit_classifier
+from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Block, Mask, Mat, Vec, View
@@ -189,6 +191,16 @@ class Judge:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
 
+    def make_sealed_refit(self, first_records: Mat, view: View) -> Callable[[Observations], Vec]:
+        """Return a function that fits a classifier (d,) to some of the rank's rows, under the sealed records' priors.
+
+        The priors get no features of the rank's own, since all its rows would choose these.
+        """
+        families = self._propose_families(first_records, self._read_slopes(first_records)) if len(first_records) else []
+        rng = make_rng(view.seed, Purpose.INIT, view.rank)
+        average = average_priors(self.rows, [*self._local_families, *families], rng, has_own_features=False)
+        return partial(self._fit_classifier, average=average)
+
     def assess_common_mean(self, first_records: Mat) -> tuple[float, float]:
         """Return the log Bayes factor of the sealed records' mean against a ridge, and its share of that of all priors.
 
@@ -304,6 +316,10 @@ class Judge:
         observations = self._task._get_observations(keeps_sparse=True)
         if observations is None or observations.family in ("gaussian", "poisson"):
             return self.rows.to_model(average.slopes)
+        return self._fit_classifier(observations, average)
+
+    def _fit_classifier(self, observations: Observations, average: Average) -> Vec:
+        """Return the classifier (d,) of these rows, with the ``average`` as its prior."""
         # As in discriminant analysis, log odds are the regression's scores over its unexplained share of variance.
         target_var = self.rows.squares / (self.rows.dof * self._shape[1])
         sharpening = np.clip(target_var / average.error, 1, _MAX_SHARPENING)

@@ -15,9 +15,11 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms._alone import fit_alone
 from dmtl.algorithms._relay.seal import SIGNATURE_BYTES, Author, Seals
 from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
 from dmtl.algorithms.auto.adaptive_gossip.method import State as GossipState
+from dmtl.algorithms.auto.baseline_check import validate_fit
 from dmtl.algorithms.auto.empirical_bayes.encoding import FoldEncoding
 from dmtl.algorithms.auto.empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms.auto.empirical_bayes.method import (
@@ -55,6 +57,8 @@ from dmtl.stats.mixed.own_task import MIN_ARRIVED_SHARE
 MAX_PRIMAL_DUAL_FEATURES = 128
 """Up to this number of features the primal-dual method runs too. It decomposes matrices of all pairs of features."""
 EDITION_ROUNDS = ROUNDS // EDITIONS
+_MAX_SOFTMAX_SHARE = 0.8
+"""The largest weight of a model of many classes beside a cross-validated baseline. Such a model is overconfident."""
 
 
 class State(NamedTuple):
@@ -62,7 +66,7 @@ class State(NamedTuple):
 
     x: Vec
     alone: Vec
-    """(d,) The ridge model of the rank's own rows."""
+    """(d,) The model of the rank's own rows: the baseline of a wide classifier, and otherwise a ridge."""
     store: Store
     steps: Mat
     """(editions, p c) The contribution of the rank's rows to the slopes of each of its records."""
@@ -139,9 +143,9 @@ class Sealed(Algorithm[State]):
         return self.primal_dual.acceptance(state.primal_dual, messages) if state.primal_dual else np.ones(len(messages))
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at the local ridge. The store is empty, so that a checkpoint may give it any length."""
+        """Start at the local model. The store is empty, so that a checkpoint may give it any length."""
         primal_dual = self.primal_dual.init(x0, task, view) if self.has_primal_dual else None
-        local_model = primal_dual.alone if primal_dual else cast(Likelihood, task).alone()[0]
+        local_model = primal_dual.alone if primal_dual else _fit_local_model(cast(Likelihood, task))
         store = Store(np.zeros((0, count_record_numbers(task)), np.float32), np.zeros(0, np.int64))
         steps = np.zeros((EDITIONS, task.dim))
         if view.rank in self.first_records:
@@ -225,6 +229,8 @@ class Sealed(Algorithm[State]):
                 log_factor, gossip_share = judge.assess_common_mean(first_records)
                 rival = discount_model(self.gossip, state.gossip, state.sealed.model, task), log_factor
             model = judge.fit_final_model(state.sealed, first_records, latest_records, steps, rival, view)
+            if _is_classifier(task):
+                model = _check_against_baseline(model, judge, first_records, task, view)
             if caution == Caution.UNSCREENED:
                 model = judge.adopt_unseen_effects(model, first_records, latest_records)
                 if rival and gossip_share:
@@ -329,6 +335,27 @@ class Sealed(Algorithm[State]):
         if not state.editions:
             return state
         return state._replace(store=Store(state.store.records[:0], state.store.sent[:0]), editions=1)
+
+
+def _is_classifier(task: Likelihood) -> bool:
+    rows = task._get_observations(keeps_sparse=True)
+    return rows is not None and rows.family in ("bernoulli", "categorical")
+
+
+def _fit_local_model(task: Likelihood) -> Vec:
+    """Return the model (d,) at which a wide task starts. A classifier's ridge would need a fit for every strength."""
+    return fit_alone([task])[0].model if _is_classifier(task) else task.alone()[0]
+
+
+def _check_against_baseline(model: Vec, judge: Judge, first_records: Mat, task: Likelihood, view: View) -> Vec:
+    """Return a classifier's ``model`` (d,), moved back to its baseline as far as that predicts held-out rows better."""
+    (baseline,) = fit_alone([task])
+    if baseline.held_out_loss == np.inf or not judge.rows.is_informative:
+        return model
+    share = validate_fit(task, baseline.held_out_loss, judge.make_sealed_refit(first_records, view))
+    if task.intercepts > 2:
+        share *= _MAX_SOFTMAX_SHARE
+    return model + (1 - share) * (baseline.model - model)
 
 
 def _count_record_vectors(record_length: int, d: int) -> int:

@@ -1,0 +1,65 @@
+"""A classifier of a default method returns to a cross-validated baseline as far as that predicts better."""
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms._alone import fit_alone
+from dmtl.algorithms.auto.baseline_check import compute_validated_share, validate_neighbours
+from dmtl.tasks import Logistic, Softmax
+from tests.algorithms.auto.adaptive_gossip.test_adaptive import build_task
+
+pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+
+MEANS = 0.4 * np.random.default_rng(0).normal(size=(3, 60))
+
+
+def draw_task(seed, loss, classes, shift=0):
+    labels = np.arange(45) % classes
+    features = MEANS[labels] + np.random.default_rng(seed).normal(size=(45, 60))
+    return build_task(loss, features, (labels + shift) % classes, classes)
+
+
+def pick_digits(choices, rows):
+    """Return a task for each choice of digits, with test rows that it does not train on."""
+    x, y = pytest.importorskip("sklearn.datasets").load_digits(return_X_y=True)
+    owners = np.random.default_rng(0).integers(len(choices), size=len(y))
+    tasks = []
+    for rank, classes in enumerate(choices):
+        labels = np.array([classes.get(digit, classes.get("rest", -1)) for digit in y])
+        train = np.flatnonzero((labels >= 0) & (owners == rank))[:rows]
+        test = np.flatnonzero((labels >= 0) & (owners != rank))[:300]
+        tasks.append((x[train], labels[train], x[test], labels[test]))
+    return tasks
+
+
+def measure_log_loss(tasks, algorithm):
+    losses = []
+    for model, (_, _, x, y) in zip(dmtl.simulate("complete", tasks, algorithm, every=1000).models, tasks, strict=True):
+        scores = np.column_stack((x, np.ones(len(x)))) @ model.reshape(x.shape[1] + 1, -1)
+        losses.append(np.mean(np.logaddexp.reduce(scores, axis=1) - scores[np.arange(len(y)), y]))
+    return np.mean(losses)
+
+
+@pytest.mark.parametrize(("loss", "classes"), [(Logistic(), 2), (Softmax(), 2), (Softmax(), 3)])
+def test_only_neighbours_that_predict_held_out_rows_keep_their_share_of_the_move(loss, classes):
+    task = draw_task(0, loss, classes)
+    baseline_loss = fit_alone([task])[0].held_out_loss
+    like, unlike = (
+        np.array([fit.model for fit in fit_alone([draw_task(seed, loss, classes, shift) for seed in range(1, 6)])])
+        for shift in (0, 1)
+    )
+    assert validate_neighbours(task, baseline_loss, like) > 0.9
+    assert validate_neighbours(task, baseline_loss, unlike) < 0.2
+    assert validate_neighbours(task, baseline_loss, np.vstack((like, -1e300 * like[:2]))) > 0.8
+    assert validate_neighbours(task, baseline_loss, 1e300 * unlike) == 0
+
+
+def test_equal_losses_give_a_little_over_half_of_the_move():
+    share = compute_validated_share(draw_task(0, Softmax(), 3), 45 * np.log(3), lambda x, labels: np.zeros((1, 61, 3)))
+    assert share == pytest.approx(1 / (1 + np.exp(-0.5)))
+
+
+def test_sealed_tasks_of_other_digits_end_near_learning_alone():
+    tasks = pick_digits([{(rank + 3 * label) % 10: label for label in range(3)} for rank in (0, 1, 2, 5, 8)], 50)
+    assert measure_log_loss(tasks, "empirical-bayes:sealed=true") < 1.15 * measure_log_loss(tasks, "local:best=true")
