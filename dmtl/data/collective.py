@@ -116,6 +116,7 @@ class OwnRanks:
         self.has_whole_table = False
         """Whether the reader has found that every process can read the rows of all tasks."""
         self._cached_answers: dict[str, list[bytes]] = {}
+        self._earlier_answers: dict[str, list[bytes]] = {}
         self._unsent: dict[str, bytes] = {}
 
     @property
@@ -181,9 +182,13 @@ class OwnRanks:
         """Cache ``fact`` as every rank's answer for a topic, so that ``ask`` needs no exchange."""
         self._cached_answers[topic] = [msgspec.msgpack.encode(fact)] * self.size
 
+    def keep_answers(self, earlier: OwnRanks) -> None:
+        """Add the exchanges of an ``earlier`` reading of the rows to ``answers``, since a rejoining rank repeats it."""
+        self._earlier_answers = earlier._cached_answers
+
     def answers(self) -> bytes:
         """Return all cached answers in the serialised form that ``Recalled`` reads."""
-        return msgspec.msgpack.encode((self.size, self._cached_answers))
+        return msgspec.msgpack.encode((self.size, self._earlier_answers | self._cached_answers))
 
 
 class Recalled(Collective):

@@ -5,9 +5,11 @@ import pandas as pd
 import pytest
 
 import dmtl
+from dmtl.data.collective import Recalled
 from dmtl.planner.methods.folds import assign_folds
 from dmtl.planner.plan import plan
 from dmtl.settings.config import parse_config
+from tests.planner.test_plan import together
 
 PEOPLE, MEASURES = 200, 6
 
@@ -69,3 +71,13 @@ def test_mpi_processes_find_the_same_people_and_get_the_summary_of_one_process(s
     summary, expected = dmtl.load(tmp_path / "model").summary(), fit(tmp_path / "long.csv", folds=2).summary()
     assert summary.effects == expected.effects
     assert summary.validation.scores[0].model == expected.validation.scores[0].model
+
+
+def test_a_rank_that_rejoins_finds_the_same_people(tmp_path):
+    write_measures(tmp_path / "long.csv", 0.8)
+    config = parse_config({"data": f"{tmp_path / 'long.csv'},task=measure,group=person", "topology": "complete"})
+    first_plan, (first_node,), _ = together(config, MEASURES)[1]
+    returned_plan = plan(first_plan.config, seat=Recalled(first_plan.answers(), 1))
+    nodes = first_node, returned_plan.node(1)
+    assert returned_plan.config.shared_rows == first_plan.config.shared_rows == "together"
+    np.testing.assert_array_equal(*(node.algorithm.send(node.start().model, node.view) for node in nodes))

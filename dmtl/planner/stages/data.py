@@ -109,13 +109,13 @@ def read_rows(
     generator: GraphGenerator,
     collective: Collective | None,
     rank_order: str,
-    needs_whole_table: bool = False,
+    first_reading: OwnRanks | None = None,
 ) -> Rows:
     """Read the rows of this process, assign them to ranks, and choose the loss.
 
     With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``make_graph``
     makes the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job, each
-    of which reads only its own rows if it can, unless it ``needs_whole_table``.
+    of which reads only its own rows if it can, unless a ``first_reading`` has shown that it needs the whole table.
     """
     data: Data = make_from_spec("data", config.data)
     if collective:
@@ -157,7 +157,7 @@ def read_rows(
     is_generated = _is_generated_separately(data, config, ranks)
     if collective and is_generated:
         check_task_count(cast(Synthetic, data).tasks or ranks, ranks)
-    is_separable = (data.splits or is_generated) and _can_read_separately(config) and not needs_whole_table
+    is_separable = (data.splits or is_generated) and _can_read_separately(config) and not first_reading
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
     own_ranks = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
     local_rows_only = bool(own_ranks)
@@ -183,7 +183,7 @@ def read_rows(
         for rank in own_ranks.ranks:
             rows[rank] = rows_by_task[starts[rank] : starts[rank + 1]]
         if _may_share_groups(pool, rows, own_ranks):
-            return read_rows(config, method, ranks, make_graph, generator, collective, rank_order, True)
+            return read_rows(config, method, ranks, make_graph, generator, collective, rank_order, own_ranks)
         sends_step_count = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
         needs_row_count = config.stream or sends_step_count
         max_rows = max(own_ranks.ask("number of rows", lambda rank: len(rows[rank]), int)) if needs_row_count else 0
@@ -205,6 +205,8 @@ def read_rows(
         ranks = len(rows)
         max_rows = max(map(len, rows))
         own_ranks = assign_ranks(collective, [*map(len, rows)]) if collective else None
+        if own_ranks and first_reading:
+            own_ranks.keep_answers(first_reading)
     has_moved_tasks = positions != sorted(positions)
     if has_moved_tasks and rank_order == "nodes":
         pool = replace(pool, positions=tuple(positions))
