@@ -117,7 +117,7 @@ class ChannelState(NamedTuple):
     copies: Copies | tuple[()] = ()
     """The copies on both ends of each link, if the user has chosen a compressor."""
     omitted_bytes: int | None = None
-    """The bytes of the optional parts that have not travelled so far, if the encoding has such a part."""
+    """The bytes by which the messages so far were shorter than whole ones, if the encoding has an optional part."""
 
     def match_checkpoint(self, read_array: Callable[[str], Any]) -> ChannelState:
         """Return this initial state with as many past rounds as a checkpoint holds."""

@@ -91,11 +91,13 @@ def test_the_exact_messages_in_transit_of_format_21_are_encoded(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(EmpiricalBayes, "_choose_encoding", lambda self, task: None)
         stored = flatten_to_arrays(make_checkpoint(plan_nodes(**settings)[0].start())) | {"format": np.array(21)}
+    stored["round"] = np.array(10)
     stored["channel.sent"] = stored["channel.sent"] + np.append(np.ones(20), 0) * (np.arange(36) < 35)[:, None]
     node = plan_nodes(**settings)[0]
     initial = flatten_to_arrays(make_checkpoint(node.start()))
     upgraded = next(list_upgrades(stored, lambda x: initial, node))
     assert initial.keys() <= upgraded.keys()
+    assert node.bytes_sent(10) - upgraded["channel.omitted_bytes"] == 10 * 6 * 36 * 21 * 8
     raw = upgraded["channel.sent"].view(np.uint8)[:, 0, -node.channel.size :]
     decoded = node.channel.compressor.unpack(raw, 36 * 21, np.float64)
     np.testing.assert_array_equal(decoded.reshape(-1, 36, 21), stored["channel.sent"])
