@@ -69,6 +69,9 @@ DESCRIPTIONS = tuple(_describe_outcome(share, status) for status in Status for s
 """Three descriptions for each status: of a message that is used in full, in part, and not at all."""
 
 
+_CODES = {status: np.int8(status) for status in Status}
+
+
 def make_status_codes(trust: Vec, status: Status) -> NDArray[np.int8]:
     """Return a code (k,) for each neighbour: ``status`` if its ``trust`` is below 1, and otherwise KEPT."""
-    return (trust < 1) * np.int8(int(status))  # KEPT is 0, and numpy converts an enum slowly.
+    return (trust < 1) * _CODES[status]  # KEPT is 0, and numpy converts an enum slowly.

@@ -109,6 +109,7 @@ class Mixer(Mix):
 
     __slots__ = (
         "checked_average",
+        "checked_inbox",
         "inbox",
         "linear",
         "memory",
@@ -141,6 +142,8 @@ class Mixer(Mix):
         """The plain averages (f, d), if a message has several vectors and all rows were valid."""
         self.checked_average: Vec | None = None
         """The last plain average. It is known to be finite, so the node need not check it again."""
+        self.checked_inbox: tuple[Inbox, Mask] | None = None
+        """The inbox that was checked last, with the mask of its valid messages."""
         self.out: Vec | None = None
         """A buffer for the plain average."""
         self.tasks: Sequence[Task] | None = None
@@ -173,7 +176,7 @@ class Mixer(Mix):
         A linear screen is not run, and gives 1 for every valid message.
         """
         if self.rule.linear:
-            trust: Vec = self.inbox.valid.astype(self.rule.dtype)
+            trust: Vec = self._find_valid(self.inbox).astype(self.rule.dtype)
             self.trusted = trust
             return trust
         screen_result = self._run_screen(row, own)
@@ -197,6 +200,11 @@ class Mixer(Mix):
         self.inbox = make_inbox(np.concatenate((local_message, messages)), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
+    def _find_valid(self, inbox: Inbox) -> Mask:
+        if self.checked_inbox is None or self.checked_inbox[0] is not inbox:
+            self.checked_inbox = inbox, inbox.valid
+        return self.checked_inbox[1]
+
     def _find_used(self, is_valid: Mask) -> Mask:
         # A screen that reports no trust gives NaN, which drops nobody.
         return is_valid & (self.trusted != 0) if self.rule.selects_neighbours else is_valid
@@ -215,7 +223,7 @@ class Mixer(Mix):
         rule = self.rule
         rows = self.inbox.rows[row]
         view = self.view
-        valid = self.inbox.valid
+        valid = self._find_valid(self.inbox)
         is_used = valid
         is_filled = None
         # For a single node, a list is faster than a call of numpy.

@@ -193,6 +193,8 @@ class Piped(Screen):
             if donated_rows is None
             else self._screen_in_place(donated_rows, weights, task, view)
         )
+        if isinstance(row_indices, slice) and not rejections:
+            return output
         status = None if output.status is None else output.status[row_indices]
         trust = output.trust[row_indices]
         for is_rejected in rejections:

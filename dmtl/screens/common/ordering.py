@@ -137,8 +137,11 @@ def _average_short_rows(rows: Any, low: int, high: int, trimmed: bool) -> Mixed:
         is_kept = values[1:] == sorted_values[low]
     else:
         is_kept = (values[1:] >= sorted_values[low]) & (values[1:] <= sorted_values[high])
+    if not is_batched:
+        trust = np.add.reduce(is_kept, -1) / values.shape[-1]
+        return Mixed(value, trust, (), make_status_codes(trust, Status.EXTREME))
     trust = np.einsum("...i->...", is_kept.view(np.uint8)).T.copy() / values.shape[-1]  # Counts below 256 fit a byte.
-    wrap: Any = Batched if is_batched else np.asarray
+    wrap: Any = Batched
     return Mixed(wrap(value), wrap(trust), (), wrap(make_status_codes(trust, Status.EXTREME)))
 
 
