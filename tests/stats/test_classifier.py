@@ -1,5 +1,7 @@
 """The posterior of a classifier against dense formulas, and the work that its users skip."""
 
+from functools import partial
+
 import numpy as np
 import pytest
 from scipy.sparse import csr_array
@@ -116,10 +118,11 @@ def test_only_a_prior_that_predicts_held_out_rows_keeps_its_share_of_the_move():
     truth = np.append(0.3 * np.diff(np.random.default_rng(0).normal(size=(2, 60)), axis=0), 0)
     deviations = np.full(61, 0.01)
     no_directions = np.zeros((0, 61))
-    assert hedging.cross_validate_prior(task, truth, deviations, no_directions) > 0.9
-    assert hedging.cross_validate_prior(task, 0 * truth, deviations, -truth[None]) > 0.9
-    assert hedging.cross_validate_prior(task, 0 * truth, deviations, no_directions) < 0.1
-    assert hedging.cross_validate_prior(task, 1e200 * -truth, deviations, no_directions) == 0
+    validate = partial(hedging.cross_validate_prior, task, hedging.find_baseline_loss(task))
+    assert validate(truth, deviations, no_directions, truth) > 0.9
+    assert validate(0 * truth, deviations, -truth[None], truth) > 0.9
+    assert validate(0 * truth, deviations, no_directions, truth) < 0.1
+    assert validate(1e200 * -truth, deviations, no_directions, truth) == 0
 
 
 def test_the_default_stays_near_learning_alone_on_one_versus_rest_digits():

@@ -63,3 +63,11 @@ def test_equal_losses_give_a_little_over_half_of_the_move():
 def test_sealed_tasks_of_other_digits_end_near_learning_alone():
     tasks = pick_digits([{(rank + 3 * label) % 10: label for label in range(3)} for rank in (0, 1, 2, 5, 8)], 50)
     assert measure_log_loss(tasks, "empirical-bayes:sealed=true") < 1.15 * measure_log_loss(tasks, "local:best=true")
+
+
+def test_three_classes_of_other_digits_end_at_learning_alone_without_seals(monkeypatch):
+    tasks = pick_digits([{(rank + 3 * label) % 10: label for label in range(3)} for rank in (0, 1, 2, 5, 8)], 50)
+    limit = 1.03 * measure_log_loss(tasks, "local:best=true")
+    assert measure_log_loss(tasks, "empirical-bayes") < limit
+    monkeypatch.setattr("dmtl.algorithms.auto.empirical_bayes.method.cross_validate_prior", lambda *_: 1.0)
+    assert measure_log_loss(tasks, "empirical-bayes") > limit

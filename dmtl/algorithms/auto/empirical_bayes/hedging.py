@@ -10,26 +10,24 @@ a bad fit looks like chance. Either way the posterior fits the rank's rows much 
 explain, which the exact loss reveals. So the two models are averaged by a criterion of the type of Mallows's C_p.
 
 A local classifier that cross-validation has chosen has no evidence at all, and can be far better than the ridge that
-stands for it. So with two classes the rank finally cross-validates the common prior in the same folds.
+stands for it. So the rank finally cross-validates the common prior in the same folds; see ``auto.baseline_check``.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from math import exp, log
-from typing import cast
 
 import numpy as np
 
 from dmtl.algorithms._alone import LocalFit, fit_alone
+from dmtl.algorithms.auto.baseline_check import compute_validated_share, fit_around, to_class_scores
 from dmtl.algorithms.auto.empirical_bayes.numbers import ROUNDING, maximum
 from dmtl.algorithms.auto.empirical_bayes.spectrum import Spectrum
 from dmtl.algorithms.auto.empirical_bayes.votes import ABSTAIN
 from dmtl.core._batched.values import number
-from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Block, Mat, Vec
-from dmtl.stats.linear.classifier import fit_classifiers
-from dmtl.stats.mixed.scaled_classifier import cross_validate, weigh_by_losses
+from dmtl.core.types import Mat, Vec
 from dmtl.stats.mixed.screen import TINY
 
 POSTERIOR_LOG_ODDS = 2.0
@@ -38,11 +36,6 @@ QUIET_NOISE_SHARE = 0.4
 """The share of the typical noise variance below which a task counts as quiet."""
 QUIET_TEST_LEVEL = 0.05
 """The likelihood ratio down to which few rows may look quiet by chance."""
-HELD_OUT_LEAD = 2.0
-"""The held-out log loss by which the local model must lead to get half of the weight. It is the best of several.
-
-It was chosen on ten tables of pixels and generated rows, where related tasks then keep nine tenths of their gain.
-"""
 KRONECKER_SHARE = 0.5
 """The discount on the degrees of freedom of a factorised Hessian, which lets every row inform on all classes."""
 
@@ -54,6 +47,11 @@ def fit_baseline(task: Likelihood, ridge_model: Vec) -> tuple[Vec, float]:
     """
     fit = LocalFit(ridge_model) if task._get_observations(keeps_sparse=True) is None else fit_alone([task])[0]
     return np.asarray(fit.model, np.float64), max(float(fit.log_gain), 0.0)
+
+
+def find_baseline_loss(task: Likelihood) -> float:
+    """Return the held-out log loss of the model of ``local:best=true``, or infinity if it was not cross-validated."""
+    return np.inf if task._get_observations(keeps_sparse=True) is None else fit_alone([task])[0].held_out_loss
 
 
 def count_dof(spectrum: Spectrum) -> float:
@@ -90,30 +88,20 @@ def choose_posterior_share(
 
 
 @np.errstate(all="ignore")  # Byzantine ranks can make the prior extreme.
-def cross_validate_prior(task: Likelihood, mean: Vec, deviations: Vec, directions: Mat) -> float:
-    """Return the share of a task of two classes in its move from the local model, by the held-out losses of both.
+def cross_validate_prior(
+    task: Likelihood, baseline_loss: float, mean: Vec, deviations: Vec, directions: Mat, posterior_model: Vec
+) -> float:
+    """Return the share of its move from the local model that a classifier takes, by the held-out losses of both.
 
-    The prior has the ``mean`` (d,), independent ``deviations`` (q,) of the features and the intercept, and standard
-    normal coefficients of the ``directions`` (r, d). The share is 1 unless the local model was cross-validated.
+    The prior has the ``mean`` (d,), independent ``deviations`` (q,) of the features and the intercept, and the
+    ``directions`` (r, d). Their few coefficients are those of the ``posterior_model`` (d,) in all folds.
     """
-    rows = task._get_observations(keeps_sparse=True)
-    if rows is None or (local_loss := fit_alone([task])[0].held_out_loss) == np.inf:
-        return 1.0
-    to_log_odds = np.array([-1.0, 1.0])[-task.intercepts :]
-    mean = mean.reshape(len(deviations), -1) @ to_log_odds
-    basis = directions.reshape(-1, len(deviations), task.intercepts) @ to_log_odds
-    scales = np.append(np.sqrt(task.intercepts) * deviations, np.ones(len(basis)))
-
-    def fit(x: Mat, labels: Mat) -> Block:
-        x = np.column_stack((x, np.ones(len(x))))
-        move = fit_classifiers(np.hstack((x, x @ basis.T)), labels, scales, np.ones(1), offsets=x @ mean[:, None])
-        model = mean + move[0, : len(mean), 0] + move[0, len(mean) : -1, 0] @ basis
-        return np.outer(model, [0.0, 1.0])
-
-    x = cast(Observations, task._get_observations()).x[:, :-1]
-    try:
-        loss = cross_validate(fit, x, rows.weights[:, None] * (rows.y[:, None] == np.arange(2)))
-    except np.linalg.LinAlgError:
+    precisions = np.repeat(deviations, task.intercepts) ** -2
+    products = (directions * precisions) @ np.vstack((directions, posterior_model - mean)).T
+    if not np.isfinite(products).all():
         return 0.0
-    unit = rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
-    return float(weigh_by_losses(np.array([unit * np.fmin(loss, np.inf) - HELD_OUT_LEAD, unit * local_loss]))[0])
+    mean = mean + np.linalg.lstsq(products[:, :-1], products[:, -1])[0] @ directions
+    if task.intercepts == 1:  # Each of two classes gets half of the variance of their log odds.
+        deviations = deviations / np.sqrt(2)
+    refit = partial(fit_around, to_class_scores(mean, task), deviations[:-1], np.ones(1), deviations[-1] ** 2)
+    return compute_validated_share(task, baseline_loss, refit)

@@ -37,6 +37,7 @@ from dmtl.algorithms.auto.empirical_bayes.hedging import (
     choose_posterior_share,
     count_dof,
     cross_validate_prior,
+    find_baseline_loss,
     fit_baseline,
     limit_quiet_share,
 )
@@ -146,8 +147,9 @@ class EmpiricalBayes(Algorithm[State]):
     evidence of its rows allows. With 'softmax' that check is weak, the variance of the intercepts has a floor, and
     the local model keeps at least a fifth of the weight. With three or more classes a rank finally refits around the
     mean with 4 to 256 times the variances, and cross-validation can give these fits all the weight. A longer run renews
-    that model in rounds 85, 120, 170, 240 and so on. With two classes, a rank whose local model was cross-validated
-    tries the prior in the same folds, and returns to that model as far as it predicts better. sealed=true omits both.
+    that model in rounds 85, 120, 170, 240 and so on. A classifier whose local model was cross-validated
+    then tries the prior in the same folds, and returns to that model as far as it predicts better. sealed=true omits
+    the wider fits, and tries the priors of its records.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,200 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -356,11 +358,11 @@ class EmpiricalBayes(Algorithm[State]):
         is_last = state.round >= ROUNDS or ROUNDS - STAGE_ROUNDS <= view.round < ROUNDS
         if not (is_last and self._is_hedged and task.intercepts and not task.has_noise):
             return state
-        if task.intercepts <= 2:
-            return state._replace(x=each(_check_against_baseline, state, task, fold))
-        if state.round > ROUNDS and not _is_renewal_due(state.round):
-            return state._replace(x=previous_model)
-        return state._replace(x=each(_mix_in_wider_priors, state, task, fold))
+        if task.intercepts > 2:
+            if state.round > ROUNDS and not _is_renewal_due(state.round):
+                return state._replace(x=previous_model)
+            state = state._replace(x=each(_mix_in_wider_priors, state, task, fold))
+        return state._replace(x=each(_check_against_baseline, state, task, fold))
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
@@ -643,13 +645,16 @@ def _is_renewal_due(round: int) -> bool:
 
 
 def _check_against_baseline(state: State, task: Likelihood, fold: int) -> Vec:
-    """Return the model of two classes, moved back to the local one as far as that predicts held-out rows better."""
+    """Return a classifier's model, moved back to the local one as far as that predicts held-out rows better."""
+    if (baseline_loss := find_baseline_loss(task)) == np.inf:
+        return state.x
     hyper = Hyperparameters(*state.vote)
     mean = state.common[fold, 0].copy()
     mean[: -task.intercepts] *= hyper.mean_scale
     log_variances = np.append(np.full(count_features(task), hyper.log_weight_var), hyper.log_intercept_var)
-    directions = exp(hyper.log_direction_var / 2) * state.common[fold, 1:]
-    share = cross_validate_prior(task, mean, state.feature_scales * np.exp(log_variances / 2), directions)
+    deviations = state.feature_scales * np.exp(log_variances / 2)
+    posterior_model = compute_log_bayes_factor(state, task, fold)[0].model
+    share = cross_validate_prior(task, baseline_loss, mean, deviations, state.common[fold, 1:], posterior_model)
     return state.x if share == 1 else (state.alone + share * (state.x - state.alone)).astype(state.x.dtype)
 
 
