@@ -18,6 +18,7 @@ from numpy.typing import DTypeLike
 
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE
+from dmtl.stats.linear.posterior import compute_log_evidence
 from dmtl.stats.linear.spectrum import Spectrum
 
 _MAX_STEPS = 100
@@ -58,6 +59,19 @@ class Modes(NamedTuple):
     """(g,) The negative log posteriors, up to the normalising constant of the prior."""
 
 
+class Laplace(NamedTuple):
+    """Laplace's approximation of the posteriors under g priors."""
+
+    points: Block
+    """(g, c, k) The modes."""
+    log_evidence: Vec
+    """(g,)"""
+    last_variances: Vec
+    """(g,) The posterior variance of the last coordinate, as a mean over the classes."""
+    fit: Fit
+    """The fit of the middle prior's mode."""
+
+
 class Hessian(NamedTuple):
     """The Hessian of the misfit, as a Kronecker product of a factor for the classes and one for the coordinates.
 
@@ -83,9 +97,9 @@ class Hessian(NamedTuple):
         steps = self.deviations * (self.class_axes @ (steps if self.axes is None else steps @ self.axes.T))
         return cast(Block, steps)
 
-    def compute_log_evidence(self, costs: Vec, precisions: Block) -> Vec:
-        """Return Laplace's approximation (g,) of the log evidence of the priors whose modes have these ``costs``."""
-        return cast(Vec, -costs - np.log1p(self.values / self._to_factors(precisions)).sum(axis=(1, 2)) / 2)
+    def compute_log_determinants(self, precisions: Block) -> Vec:
+        """Return the logarithms (g,) of the determinants of the posterior precisions over those of the priors."""
+        return cast(Vec, np.log1p(self.values / self._to_factors(precisions)).sum(axis=(1, 2)))
 
     def compute_last_variances(self, precisions: Block) -> Vec:
         """Return the posterior variance (g,) of the last coordinate, as a mean over the classes."""
@@ -119,6 +133,14 @@ class ClassRows:
         """Return the sum (k,) of each coordinate's squares, if the rows have these ``weights`` (m,)."""
         squares: Vec = np.einsum("km,km,m->k", self.coordinates, self.coordinates, weights.astype(self.labels.dtype))
         return squares.astype(np.float64)
+
+    def sum_products(self, weights: Vec) -> Mat | None:
+        """Return the products (k, k) of the coordinates for these row ``weights`` (m,), or None if k is large."""
+        if self.coordinates.shape[0] > _MAX_ROTATED_AXES:
+            return None
+        weighted_rows = self.coordinates * np.sqrt(weights)
+        products: Mat = weighted_rows @ weighted_rows.T
+        return products
 
     def score(self, points: Block) -> Block:
         """Return the scores (..., c, m) of ``points`` (..., c, k). One product reads the rows once for all points."""
@@ -168,14 +190,29 @@ class ClassRows:
     def decompose_hessian(self, probabilities: Mat, deviations: Vec) -> Hessian:
         """Return the Hessian at these ``probabilities`` (c, m), for coordinates in units of the ``deviations`` (k,)."""
         traces, class_factor = self.factorise_hessian(probabilities)
-        axes = None
-        if len(deviations) > _MAX_ROTATED_AXES:
-            values = self.sum_squares(traces) * deviations**2
+        products = self.sum_products(traces)
+        if products is None:
+            values, axes = self.sum_squares(traces) * deviations**2, None
         else:
-            weighted_rows = self.coordinates * np.sqrt(traces)
-            values, axes = np.linalg.eigh(weighted_rows @ weighted_rows.T * np.outer(deviations, deviations))
+            values, axes = np.linalg.eigh(products * np.outer(deviations, deviations))
         class_values, class_axes = np.linalg.eigh(class_factor)
         return Hessian(deviations, class_axes, axes, np.outer(class_values.clip(0, 1), np.maximum(values, 0)))
+
+    def condition(
+        self, start: Mat, fit: Fit, deviations: Vec, factors: Vec, tolerance: float, steps: int = _MAX_STEPS
+    ) -> Laplace:
+        """Return the posteriors under g priors, whose variances are ascending ``factors`` times ``deviations`` squared.
+
+        The other arguments are those of ``find_modes``. The priors share the Hessian at the middle one's mode. That at
+        the ``start`` would not do: a more confident model has far less curvature, and would make any prior seem likely.
+        """
+        precisions = 1 / (factors[:, None, None] * deviations**2)
+        hessian = self.decompose_hessian(fit.probabilities, deviations)
+        points, costs = self.find_modes(start, fit, precisions, steps, tolerance, hessian)
+        fit = self.assess(fit.scores + self.score(points[len(points) // 2] - start))
+        hessian = self.decompose_hessian(fit.probabilities, deviations)
+        log_evidence = compute_log_evidence(hessian.compute_log_determinants(precisions), 2 * costs)
+        return Laplace(points, log_evidence, hessian.compute_last_variances(precisions), fit)
 
     def find_modes(
         self,

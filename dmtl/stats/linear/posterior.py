@@ -6,7 +6,7 @@ If the noise is unknown, S is replaced by log(S) times the degrees of freedom.
 
 from __future__ import annotations
 
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -41,6 +41,15 @@ class PosteriorGrid(NamedTuple):
         """(..., g) The ``penalties`` plus the residual squares along the spanned axes."""
         gradients = self.values * self.prior_means - self.products
         return cast(Vec, np.vecdot(gradients**2 / np.where(self.values, self.values, np.inf), self.prior_shares))
+
+
+def compute_log_evidence(log_determinants: Any, squares: Any, dof: Any = None) -> Mat:
+    """Return the log evidence of normal priors, up to a constant of the rows.
+
+    ``squares`` are twice the negative log posterior at the mode. With ``dof`` degrees of freedom the noise variance is
+    unknown and is integrated out, and otherwise it is 1.
+    """
+    return cast(Mat, (log_determinants + (squares if dof is None else dof * np.log(squares))) / -2)
 
 
 def compute_posteriors(values: Vec, products: Vec, variances: Vec, prior_means: Mat | float = 0.0) -> PosteriorGrid:

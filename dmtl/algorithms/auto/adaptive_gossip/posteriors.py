@@ -69,9 +69,9 @@ _ABSORBED_MARGIN = 2.5
 """The amount by which a row with the leverage 1 on the centre raises the score of its own class."""
 _SETTLED_SCORES = 0.005
 """The root mean square change of the rows' scores, from one mode to the next, below which the mode has settled."""
-_COST_TOLERANCE = 1e-3
-"""The decrease of a negative log posterior below which no further search or step follows."""
-_NEWTON_STEPS = 2
+_COST_TOLERANCE = 0.1
+"""The decrease of a negative log posterior below which a round's search takes no further step."""
+_MAX_STEPS = 10
 
 
 class Conditioned(NamedTuple):
@@ -287,11 +287,9 @@ class _OfClasses(OwnPosterior):
         log_evidence = np.full(len(_ALONE_VARIANCES), -np.inf)
         for index, variance in enumerate(_ALONE_VARIANCES):
             deviations = self._list_deviations(variance, LEVEL_VAR)
-            precisions = deviations[None, None] ** -2
-            (point,), costs = rows.find_modes(point, fit, precisions, tolerance=_EVIDENCE_TOLERANCE)
-            fit = rows.assess(rows.score(point))
-            hessian = rows.decompose_hessian(fit.probabilities, deviations)
-            (log_evidence[index],) = hessian.compute_log_evidence(costs, precisions)
+            (point,), (log_evidence[index],), _, fit = rows.condition(
+                point, fit, deviations, np.ones(1), _EVIDENCE_TOLERANCE
+            )
             if log_evidence[index] < log_evidence.max() - _MAX_EVIDENCE_DROP:
                 break
         return float(np.logaddexp.reduce(log_evidence)) - log(len(log_evidence))
@@ -337,17 +335,15 @@ class _OfClasses(OwnPosterior):
         variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
         factors = np.maximum(_FACTORS, min_variances[0] / variances[0])
         deviations = self._list_deviations(*variances)
-        precisions = 1 / (factors[:, None, None] * deviations**2)
         fits = rows.assess(scores)
         best = (fits.misfits + np.square(starts / deviations).sum(axis=(1, 2)) / 2).argmin()
         fit = Fit(*(field[best] for field in fits))
-        hessian = rows.decompose_hessian(fit.probabilities, deviations)
-        points, costs = rows.find_modes(starts[best], fit, precisions, _NEWTON_STEPS, _COST_TOLERANCE, hessian)
-        log_weights = hessian.compute_log_evidence(costs, precisions) + _LOG_FACTOR_PRIOR
-        (weights,), (log_evidence,) = normalise_log_weights(log_weights[None])
+        laplace = rows.condition(starts[best], fit, deviations, factors, _COST_TOLERANCE, _MAX_STEPS)
+        points = laplace.points
+        (weights,), (log_evidence,) = normalise_log_weights((laplace.log_evidence + _LOG_FACTOR_PRIOR)[None])
         deviation = np.tensordot(weights, points, 1).T
         mode = centre + self._to_model(deviation[:-1], deviation[-1])
-        level_variances = np.square(points[..., -1]).mean(axis=1) + hessian.compute_last_variances(precisions)
+        level_variances = np.square(points[..., -1]).mean(axis=1) + laplace.last_variances
         own_vote = np.array([weights @ np.log(factors * variances[0]), np.log(weights @ level_variances)])
         return Conditioned(mode, own_vote, float(log_evidence))
 
