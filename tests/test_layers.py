@@ -82,8 +82,8 @@ data.tables._formula.bases data.tables._formula.expressions data.tables._formula
 data.tables._labels.codebook data.tables.schema results.models results.models.fit_record results.models.flagged
 results.models.model_choice results.models.model_file results.models.summary stats stats.linear
 stats.linear.classifier stats.linear.numerics stats.linear.posterior stats.linear.ridge_prior stats.linear.spectrum
-stats.mixed stats.mixed.alone stats.mixed.coding stats.mixed.counts stats.mixed.likelihoods stats.mixed.marginal
-stats.mixed.scaled_classifier stats.mixed.screen stats.mixed.sparse stats.mixed.summary
+stats.linear.task_posterior stats.mixed stats.mixed.coding stats.mixed.counts stats.mixed.likelihoods
+stats.mixed.marginal stats.mixed.scaled_classifier stats.mixed.screen stats.mixed.summary
 """
 """all such modules that a plain attacked run of a classifier loads, by whatever import; the same rule holds"""
 

@@ -21,5 +21,5 @@ class Disguise(Lure):
         own = OwnRows(task, fit_alone_with_cache([task], {})[0])
         push = compute_push(task, view)
         candidates = np.array([factor * own.local.model + push for factor in np.linspace(1, 0, 21)])
-        passes = compute_misfits(own, own.geometry.get_slopes(candidates)) > compute_echo_limit(own)
+        passes = compute_misfits(own, own.posterior.get_slopes(candidates)) > compute_echo_limit(own)
         return candidates[passes.argmax()]

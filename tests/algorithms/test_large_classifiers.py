@@ -6,10 +6,9 @@ import pytest
 import dmtl
 from dmtl.algorithms.auto.adaptive_gossip import method as adaptive
 from dmtl.algorithms.auto.adaptive_gossip import posteriors
-from dmtl.algorithms.wrappers._personalised import posterior
 from dmtl.planner.methods import default_method as _default_method
 from dmtl.settings.config import parse_config
-from dmtl.stats.linear import classifier
+from dmtl.stats.linear import classifier, quadratic
 from dmtl.stats.mixed import scaled_classifier
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -66,9 +65,8 @@ def test_gossip_keeps_its_gain_with_fewer_searches_in_single_precision(tmp_path,
     exact_loss = measure_losses(data, "gossip").mean()
     exact_count = len(calls)
     monkeypatch.setattr(classifier, "_MANY_PRODUCTS", 0)
-    monkeypatch.setattr(posterior, "_MANY_PRODUCTS", 0)
+    monkeypatch.setattr(quadratic, "_MANY_PRODUCTS", 0)
     monkeypatch.setattr(adaptive, "LARGE_WORK", 0)
-    monkeypatch.setattr(posterior, "LARGE_WORK", 0)
     loss = measure_losses(data, "gossip").mean()
     assert len(calls) - exact_count < exact_count / 2
     assert loss < 1.02 * exact_loss

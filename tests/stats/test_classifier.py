@@ -12,8 +12,6 @@ from dmtl.algorithms._alone import fit_alone
 from dmtl.algorithms.auto.adaptive_gossip import posteriors
 from dmtl.algorithms.auto.empirical_bayes import hedging
 from dmtl.algorithms.auto.empirical_bayes.judging import Judge
-from dmtl.algorithms.wrappers._personalised import posterior
-from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.data import Dataset
 from dmtl.stats.linear import classifier
 from dmtl.stats.linear.classifier import ClassRows, fit_classifiers
@@ -57,26 +55,6 @@ def test_misfits_stay_exact_for_huge_scores():
     for count in (1, 2):
         rows = ClassRows(np.ones((1, 4)), labels[:count], np.ones(4))
         assert rows.assess(scores[:count]).misfits == pytest.approx(expected)
-
-
-@pytest.mark.parametrize("features", [6, 410])
-def test_the_last_step_scores_its_moves_as_the_task_does(features):
-    task = build_task(*draw_rows(30, features, 3))
-    rng = np.random.default_rng(0)
-    expansion = posterior.Quadratic(task, Geometry(task), 0.05 * rng.normal(size=task.dim))
-    moves = 0.1 * rng.normal(size=(2, 3 * features))
-    expected = [task.misfit(model) for model in expansion._apply_moves(moves)]
-    np.testing.assert_allclose(expansion._compute_misfits(moves), expected)
-
-
-def test_climbing_the_grid_finds_the_posterior_of_the_whole_grid(monkeypatch):
-    task = build_task(*draw_rows(300, 20, 8, distance=0.4))
-    expansion = posterior.Quadratic(task, Geometry(task), task.alone()[0])
-    arguments = np.zeros((1, 20, 8)), np.ones((1, len(posterior.RATIOS)))
-    whole = expansion.average(*arguments)
-    monkeypatch.setattr(posterior, "_MANY_PRODUCTS", 0)
-    assert (expansion._solve_grid(*arguments).log_weights > -1e100).sum() <= 4
-    np.testing.assert_allclose(expansion.average(*arguments).model, whole.model, atol=1e-3)
 
 
 def test_the_baseline_samples_no_model_that_cross_validation_has_rejected(monkeypatch):

@@ -28,7 +28,7 @@ from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.linear.numerics import compute_median
-from dmtl.stats.mixed.alone import find_own_scales
+from dmtl.stats.linear.spectrum import find_own_scales
 from dmtl.stats.mixed.scaled_classifier import cross_validate, weigh_by_losses
 
 Refit = Callable[[Mat, Mat], Block]

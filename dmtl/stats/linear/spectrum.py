@@ -7,9 +7,13 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import DTypeLike
 
 from dmtl.core.arrays import Mat, Vec, split_rows
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE
+
+CHANCE_FACTOR = 4.0
+"""The factor by which chance may make a column's standard deviation smaller in a task's rows than in new rows."""
 
 
 class Spectrum(NamedTuple):
@@ -48,6 +52,15 @@ class Spectrum(NamedTuple):
         """Return the spectrum of a single task without the axes that its rows do not span."""
         first = np.count_nonzero(self.values == 0)
         return self._replace(values=self.values[first:], products=self.products[first:], vectors=self.vectors[first:])
+
+    def add_null_axes(self, count: int) -> Spectrum:
+        """Return the spectrum of a single task with ``count`` axes, of which the new ones are zeros and come first."""
+        zeros = np.zeros(count - len(self.values))
+        return self._replace(
+            values=np.concatenate((zeros, self.values)),
+            products=np.concatenate((zeros, self.products)),
+            vectors=np.concatenate((np.zeros((len(zeros), self.vectors.shape[1])), self.vectors)),
+        )
 
     def to_slopes(self, coordinates: Mat) -> Mat:
         """Return the slopes (..., g, p) with these ``coordinates`` (..., g, r)."""
@@ -89,8 +102,12 @@ class CentredRows:
         self._weights = weights
         self._roots = np.sqrt(weights)
         self._has_intercept = has_intercept
-        self._is_wide = x.shape[1] > x.shape[0]
         self.mean: Vec = has_intercept * (x.T @ weights) / weights.sum()
+
+    @property
+    def _is_wide(self) -> bool:
+        """Whether there are more features than rows."""
+        return bool(self._x.shape[1] > self._x.shape[0])
 
     @cached_property
     def gram(self) -> Any:
@@ -102,6 +119,36 @@ class CentredRows:
         if self._is_wide:
             return centre_kernel((x @ x.T).toarray(), self._weights, self._has_intercept)
         return ((x.T * self._weights) @ x).toarray() - self._weights.sum() * np.outer(self.mean, self.mean)
+
+    @cached_property
+    def column_squares(self) -> Vec:
+        """(p,) The diagonal of Z'Z. It is exactly 0 for a feature that is constant up to rounding."""
+        offsets = self._weights.sum() * self.mean**2
+        if not self._is_wide:
+            squares = self.gram.diagonal()
+        elif isinstance(self._x, np.ndarray):
+            squares = self._weights @ np.square(self._x - self.mean)
+        else:
+            squares = (self._x * self._x).T @ self._weights - offsets
+        return np.where(squares > CANCELLATION_TOLERANCE * (squares + offsets), squares, 0.0)
+
+    def estimate_rounding(self, scales: Vec) -> float:
+        """Return the rounding error of an eigenvalue, for columns times ``scales`` (p,). Sparse ones have more."""
+        offsets = 0.0 if isinstance(self._x, np.ndarray) else self._weights.sum() * self.mean**2
+        return CANCELLATION_TOLERANCE * float((self.column_squares + offsets) @ scales**2)
+
+    def rotate(self, basis: Mat, dtype: DTypeLike = np.float64) -> Mat:
+        """Return the products (r, m) of a ``basis`` (r, p) with the centred rows, without their weights."""
+        if isinstance(self._x, np.ndarray):
+            return np.asarray(basis.astype(dtype) @ (self._x - self.mean).astype(dtype, copy=False).T)
+        return np.asarray(basis @ self._x.T - (basis @ self.mean)[:, None], dtype)
+
+    def project(self, basis: Mat) -> Mat:
+        """Return B Z'Z B' (r, r) for a ``basis`` B (r, p)."""
+        if not self._is_wide:
+            return np.asarray(basis @ self.gram @ basis.T)
+        coordinates = self.rotate(basis) * self._roots
+        return coordinates @ coordinates.T
 
     def _combine(self, factors: Mat) -> Any:
         """Return ``factors`` (..., m) times Z."""
@@ -119,6 +166,19 @@ class CentredRows:
         factors = 1.0 if scales is None else scales
         sums = self.gram * np.outer(factors, factors), self._combine(y) * factors, y @ y
         return Spectrum.from_products(*sums, rounding, len(y) - self._has_intercept).drop_null_axes()
+
+
+def find_own_scales(variances: Mat) -> Mat:
+    """Return a scale (n, p) for each column of n tasks: about its standard deviation, or 1 if it is constant.
+
+    A column can vary little by chance, and its slope would then be far too steep for new rows. So a standard deviation
+    is raised towards the median of the task's columns, but no further than chance explains, since the column may have
+    other units.
+    """
+    is_varying = variances > 0
+    sorted_variances = np.sort(np.where(is_varying, variances, np.inf), axis=1)
+    medians = np.take_along_axis(sorted_variances, (is_varying.sum(axis=1, keepdims=True) - 1) // 2, axis=1)
+    return np.sqrt(np.where(is_varying, np.clip(medians, variances, CHANCE_FACTOR**2 * variances), 1.0))
 
 
 def centre_kernel(kernel: Mat, weights: Vec, has_intercept: bool) -> Mat:

@@ -17,12 +17,11 @@ from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
 from dmtl.stats.linear.ridge_prior import SIGNAL_RATIOS, choose_ridges
-from dmtl.stats.linear.spectrum import Spectrum, centre_moments
+from dmtl.stats.linear.spectrum import Spectrum, centre_moments, find_own_scales
+from dmtl.stats.linear.task_posterior import TaskPosterior
 from dmtl.stats.mixed.sparse import count_selection_steps, select_forward
 from dmtl.stats.mixed.summary import Design, split_into_batches
 
-CHANCE_FACTOR = 4.0
-"""The factor by which chance may make a column's standard deviation smaller in a task's rows than in new rows."""
 LEVEL_PRIOR_VARIANCE = 30.0
 """The prior variance of the linear predictor at the mean row of a task that learns alone, in units of its noise."""
 
@@ -69,19 +68,6 @@ def stack_alone_models(tasks: Sequence[Alone]) -> Alone:
     return Alone(*map(np.array, zip(*tasks, strict=True)))
 
 
-def find_own_scales(variances: Mat) -> Mat:
-    """Return a scale (n, p) for each column of n tasks: about its standard deviation, or 1 if it is constant.
-
-    A column can vary little by chance, and its slope would then be far too steep for new rows. So a standard deviation
-    is raised towards the median of the task's columns, but no further than chance explains, since the column may have
-    other units.
-    """
-    is_varying = variances > 0
-    sorted_variances = np.sort(np.where(is_varying, variances, np.inf), axis=1)
-    medians = np.take_along_axis(sorted_variances, (is_varying.sum(axis=1, keepdims=True) - 1) // 2, axis=1)
-    return np.sqrt(np.where(is_varying, np.clip(medians, variances, CHANCE_FACTOR**2 * variances), 1.0))
-
-
 def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, averages: bool = False) -> Iterator[Alone]:
     """Yield the ridge model of each least-squares task, whose strength the evidence chooses as for ``l2=auto``.
 
@@ -95,6 +81,46 @@ def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, averages: bool
         yield from map(Alone, *_fit_batch(batch, has_intercept, averages))
 
 
+def average_own_regressions(posteriors: Sequence[TaskPosterior]) -> Iterator[tuple[Vec, float]]:
+    """Yield the model (d,) of learning alone and its ``Alone.log_gain``, for regressions whose rows are at hand.
+
+    They are those of ``fit_ridges`` with ``averages``, and leave their decompositions in the tasks' ``posteriors``.
+    """
+    features = posteriors[0].rows.shape[0]
+    has_intercept = posteriors[0].rows.has_level
+    for batch in split_into_batches(posteriors, max(features, 1) * max(features, len(SIGNAL_RATIOS))):
+        counts, levels, totals = np.array([_sum_targets(posterior) for posterior in batch]).T
+        scales = 1 / np.array([posterior.rows.own_scales for posterior in batch])
+        common_spectrum = _stack_spectra(batch, totals > 0)
+        own_spectrum = _stack_spectra([posterior.standardised for posterior in batch], totals > 0)
+        axes = own_spectrum.vectors * scales[:, None]
+        gradients = np.vecdot(axes.mT, own_spectrum.products[:, None])
+        sums = _Centred((axes.mT * own_spectrum.values[:, None]) @ axes, gradients, totals, counts, counts)
+        ridges = _solve_ridges(sums, common_spectrum, np.ones_like(scales), has_intercept)
+        if features > 1:
+            own_ridges = _solve_ridges(sums, own_spectrum, scales, has_intercept)
+            ridges = _average_models(sums, ridges, own_ridges, has_intercept)
+        log_gains = ridges.log_evidence - ridges.chosen_evidence
+        for posterior, slopes, level, log_gain in zip(batch, ridges.slopes, levels, log_gains, strict=True):
+            yield posterior.join(slopes[:, None].copy(), level[None]), float(log_gain)
+
+
+def _sum_targets(posterior: TaskPosterior) -> tuple[float, float, float]:
+    """Return the number of a task's targets, their mean, and their centred sum of squares, or 0 if all are equal."""
+    rows = posterior.rows
+    targets = rows.observations.y
+    total = float(rows.weights @ np.square(targets - rows.mean_target))
+    has_spread = total > CANCELLATION_TOLERANCE * (rows.weights @ targets**2)
+    return len(targets), rows.mean_target, total if has_spread else 0.0
+
+
+def _stack_spectra(posteriors: Sequence[TaskPosterior], has_spread: Mask) -> Spectrum:
+    """Return the spectra with a leading axis of tasks. The targets of a task count only if it ``has_spread``."""
+    spectra = [posterior.spectrum.add_null_axes(posterior.rows.shape[0])[:4] for posterior in posteriors]
+    values, products, unexplained, vectors = map(np.array, zip(*spectra, strict=True))
+    return Spectrum(values, products * has_spread[:, None], unexplained * has_spread, vectors)
+
+
 class _Centred(NamedTuple):
     """The sums of products of n tasks, centred on each task's own means."""
 
@@ -102,8 +128,6 @@ class _Centred(NamedTuple):
     gradients: Mat
     totals: Vec
     """(n,) The centred sum of squares of the targets, which is 0 where all targets are equal."""
-    uncentred: Mat
-    """(n, p) The uncentred sums of squares of the columns that vary, which set the size of rounding errors."""
     weights: Vec
     rows: Vec
 
@@ -134,11 +158,18 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     totals = squares - weights * levels**2
     has_spread = totals > CANCELLATION_TOLERANCE * squares
     gradients = (linear_terms[:, :slope_count] - means * (weights * levels)[:, None]) * is_varying * has_spread[:, None]
-    sums = _Centred(products, gradients, totals * has_spread, uncentred_squares * is_varying, weights, row_counts)
+    sums = _Centred(products, gradients, totals * has_spread, weights, row_counts)
 
-    ridges = _solve_ridges(sums, np.ones_like(means), has_intercept)
+    def solve_ridges(scales: Mat) -> _Ridges:
+        rounding = CANCELLATION_TOLERANCE * (uncentred_squares * is_varying / scales**2).sum(axis=1, keepdims=True)
+        grams = products / (scales[:, :, None] * scales[:, None, :])
+        spectrum = Spectrum.from_products(grams, gradients / scales, sums.totals, rounding, row_counts - has_intercept)
+        return _solve_ridges(sums, spectrum, scales, has_intercept)
+
+    ridges = solve_ridges(np.ones_like(means))
     if averages and slope_count > 1:
-        ridges = _average_models(sums, ridges, has_intercept)
+        own_scales = find_own_scales(np.diagonal(products, axis1=1, axis2=2) / weights[:, None])
+        ridges = _average_models(sums, ridges, solve_ridges(own_scales), has_intercept)
     models, variances, log_evidence, chosen_evidence = ridges
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
@@ -148,13 +179,12 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     return Alone(models, variances, means, is_varying, log_gains, *classifier_fields)
 
 
-def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool) -> _Ridges:
-    """Average the ``common_ridges`` with each task's own-scale ridge and sparse model, weighted by their evidence.
+def _average_models(sums: _Centred, common_ridges: _Ridges, own_ridges: _Ridges, has_intercept: bool) -> _Ridges:
+    """Average the ``common_ridges`` with the ``own_ridges`` and each task's sparse model, weighted by their evidence.
 
     The variances and the chosen evidence of the result are those of the likelier of the two ridges.
     """
     squares = np.diagonal(sums.products, axis1=1, axis2=2)
-    own_ridges = _solve_ridges(sums, find_own_scales(squares / sums.weights[:, None]), has_intercept)
     prefers_own = own_ridges.log_evidence > common_ridges.log_evidence
     variances = np.where(prefers_own[:, None], own_ridges.variances, common_ridges.variances)
     slopes = [common_ridges.slopes, own_ridges.slopes]
@@ -173,12 +203,9 @@ def _average_models(sums: _Centred, common_ridges: _Ridges, has_intercept: bool)
     return _Ridges(mean_slopes, variances, total_evidence - np.log(len(slopes)), chosen_evidence)
 
 
-def _solve_ridges(sums: _Centred, scales: Mat, has_intercept: bool) -> _Ridges:
-    """Return each task's ridge model on columns divided by ``scales`` (n, p), with a strength chosen by evidence."""
+def _solve_ridges(sums: _Centred, spectrum: Spectrum, scales: Mat, has_intercept: bool) -> _Ridges:
+    """Return each task's ridge by evidence, given the ``spectrum`` of its columns divided by ``scales`` (n, p)."""
     dof = sums.rows - has_intercept
-    rounding = CANCELLATION_TOLERANCE * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
-    grams = sums.products / (scales[:, :, None] * scales[:, None, :])
-    spectrum = Spectrum.from_products(grams, sums.gradients / scales, sums.totals, rounding, dof)
     spreads = np.where(spectrum.values.any(axis=1), spectrum.values.sum(axis=1), sums.weights) / sums.rows
     slopes, ratios, total_evidence, log_evidence = choose_ridges(spectrum, sums.totals, spreads, dof)
     chosen_evidence = [np.interp(ratio, SIGNAL_RATIOS, row) for ratio, row in zip(ratios, log_evidence, strict=True)]

@@ -14,7 +14,8 @@ import numpy as np
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mask, Mat, Vec
 from dmtl.stats.linear.numerics import normalise_log_weights
-from dmtl.stats.mixed.alone import Alone, find_own_scales
+from dmtl.stats.linear.spectrum import find_own_scales
+from dmtl.stats.mixed.alone import Alone
 from dmtl.stats.mixed.marginal import MANY_PARAMETERS
 from dmtl.stats.mixed.own_model import fit_alone_by_laplace
 from dmtl.stats.mixed.pooled import fit_ridge

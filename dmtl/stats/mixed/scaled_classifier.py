@@ -31,7 +31,7 @@ from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.likelihood import LEVEL_VAR
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
-from dmtl.stats.mixed.alone import find_own_scales
+from dmtl.stats.linear.spectrum import find_own_scales
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 from dmtl.stats.mixed.summary import Design
 

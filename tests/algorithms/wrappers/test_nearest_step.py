@@ -71,7 +71,7 @@ def test_a_neighbour_whose_first_or_last_model_echoes_the_local_one_is_left_out(
     first, last = 3 * np.random.default_rng(0).normal(size=(2, 5, task.dim))
     first[0] = own.local.model
     last[1] = own.local.model
-    is_echo = find_echoes(own, *map(own.geometry.get_slopes, (first, last)))
+    is_echo = find_echoes(own, *map(own.posterior.get_slopes, (first, last)))
     assert is_echo.tolist() == [[True, False, False, False, False], [False, True, False, False, False]]
 
 

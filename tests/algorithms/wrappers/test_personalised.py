@@ -10,14 +10,15 @@ import pytest
 from scipy.special import logsumexp, softmax
 
 import dmtl
-from dmtl.algorithms._alone import fit_alone_with_cache, fit_baseline_models
-from dmtl.algorithms.wrappers._personalised.curvature import decompose_products, decompose_rows
+from dmtl.algorithms._alone import fit_alone, fit_alone_with_cache, fit_baseline_models
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
-from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
+from dmtl.algorithms.wrappers._personalised.own_rows import RATIOS, OwnRows
 from dmtl.data import Dataset
 from dmtl.results.verdict.advice import advise_if_worse_than_alone
 from dmtl.runtime.runner import Runner
+from dmtl.stats.linear.spectrum import CentredRows
+from dmtl.stats.linear.task_posterior import make_task_posterior
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands
 from tests.support.node_batches import compare
@@ -66,60 +67,21 @@ def conclude(task, models):
 @pytest.mark.parametrize("rows", [5, 14])
 def test_the_posterior_is_that_of_a_gaussian_process_on_the_rows(rows):
     task = make_tasks(rows=rows)[0]
-    geometry = Geometry(task)
+    own_rows = OwnRows(task, *fit_alone([task]))
     mean = np.linspace(-1, 1, 8)
-    x = task.parts.train.x[:, :-1] - geometry.mean_row
+    x = task.parts.train.x[:, :-1] - task.parts.train.x[:, :-1].mean(axis=0)
     residuals = task.parts.train.y - task.parts.train.y.mean() - x @ mean
     logs = []
     slopes = []
     for ratio in RATIOS:
-        spread = x * ratio / geometry.total_variance / geometry.scales**2
+        spread = x * ratio / own_rows.geometry.total_variance * own_rows.posterior.scales**2
         kernel = np.eye(rows) + spread @ x.T
         duals = np.linalg.solve(kernel, residuals)
         logs.append(-(np.linalg.slogdet(kernel)[1] + (rows - 1) * np.log(residuals @ duals)) / 2)
         slopes.append(mean + duals @ spread)
-    quadratic = Quadratic(task, geometry, fit_baseline_models([task])[0])
-    posterior = quadratic.average(mean[None, :, None], np.ones((1, len(RATIOS))))
+    posterior = own_rows.average(mean[None, :, None], np.ones((1, len(RATIOS))))
     assert posterior.log_evidence == pytest.approx(logsumexp(logs), abs=1e-5)
     np.testing.assert_allclose(posterior.model[:-1], softmax(logs) @ slopes, atol=1e-5)
-
-
-@pytest.mark.parametrize("settings", [Softmax(), Softmax(bias=False), Logistic()])
-def test_kept_axes_have_the_exact_curvature_along_each_axis(monkeypatch, settings):
-    task = make_tasks("two" if isinstance(settings, Logistic) else "three", settings=settings)[0]
-    model = fit_baseline_models([task])[0]
-    gradient, exact, _ = Geometry(task).expand(model)
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.MAX_MIXED_PARAMETERS", 0)
-    kept_gradient, kept, _ = Geometry(task).expand(model)
-    assert not np.allclose(np.abs(kept.axes), np.abs(exact.axes))
-    np.testing.assert_array_equal(kept_gradient, gradient)
-    np.testing.assert_allclose(kept.values, np.square(kept.axes.T @ exact.axes) @ exact.values)
-    np.testing.assert_allclose([*kept.mean_row, kept.level], [*exact.mean_row, exact.level])
-
-
-def test_steps_on_kept_axes_approach_the_posterior_from_a_far_too_sharp_model(monkeypatch):
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.MAX_MIXED_PARAMETERS", 0)
-    task = make_tasks("three", rows=60)[0]
-    model = fit_baseline_models([task])[0]
-    prior = np.eye(len(RATIOS))[5:6] + 1e-300
-    near, far = (
-        Quadratic(task, Geometry(task), start).average(np.zeros((1, 8, 3)), prior) for start in (model, 4 * model)
-    )
-    assert far.log_evidence == pytest.approx(near.log_evidence, abs=5)  # Full steps miss it by 88.
-
-
-def test_decompose_gives_constant_features_axes_of_their_own():
-    x = np.random.default_rng(0).normal(size=(9, 5)) * [1, 0, 3, 0, 1]
-    scales = np.arange(1.0, 6.0)
-    values, axes = decompose_products(x.T @ x, scales)
-    np.testing.assert_allclose(axes.T @ axes, np.eye(5), atol=1e-12)
-    np.testing.assert_allclose(axes * values @ axes.T, (x / scales).T @ (x / scales), atol=1e-12)
-
-
-def test_softmax_computes_the_misfits_of_many_models_at_once():
-    task = make_tasks("three")[0]
-    models = np.random.default_rng(0).normal(size=(4, task.dim))
-    np.testing.assert_allclose(Geometry(task).compute_misfits(models), [task.misfit(model) for model in models])
 
 
 def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypatch):
@@ -131,8 +93,8 @@ def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypat
         x = rng.normal(factors @ loadings) / 4
         y = rng.gumbel(2 * factors @ slopes).argmax(axis=1)
         tasks.append(Softmax().build(Dataset(x[:25], y[:25], x[:0], y[:0], x[25:], y[25:], classes=3)))
-    counted = Mock(wraps=decompose_rows)
-    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.curvature.decompose_rows", counted)
+    counted = Mock(wraps=CentredRows.decompose)
+    monkeypatch.setattr(CentredRows, "decompose", lambda *arguments: counted(*arguments))
     result = dmtl.simulate("complete", tasks, "diffusion", rounds=10, screen="auto", byzantine={5: "sign-flip"})
     assert compare_with_alone(tasks, result.models, range(5)) < 0.9
     assert counted.call_count == 5
@@ -145,7 +107,7 @@ def test_the_twin_shares_what_a_rank_derives_from_its_rows(monkeypatch, tmp_path
     done = commands.dmtl(*RUN, "--algorithm", "laplacian", *attack, "--rounds", "3", "--out", str(tmp_path))
     assert "without attack: " in done.stderr
     # An analysis with learnt scales depends on the messages, which differ in the twin.
-    assert sum(np.all(call.args[1] == 1) for call in counted.call_args_list) == 10
+    assert sum(call.args[0].scales is call.args[0].rows.own_scales for call in counted.call_args_list) == 10
 
 
 @pytest.mark.parametrize("kind", LOSSES)
@@ -179,7 +141,8 @@ def test_a_common_model_that_interpolates_the_rows_is_not_taken_for_evidence(fea
 
 def test_a_minority_of_remote_models_is_left_out_of_the_centre():
     honest = 1 + 0.1 * np.random.default_rng(0).normal(size=(4, 8, 1))
-    centre = Geometry(make_tasks()[0]).find_centre(np.concatenate((honest, -9 * honest[:2])), 100)
+    geometry = Geometry(make_task_posterior(make_tasks()[0]).standardised)
+    centre = geometry.find_centre(np.concatenate((honest, -9 * honest[:2])), 100)
     np.testing.assert_allclose(centre, honest.mean(axis=0))
 
 

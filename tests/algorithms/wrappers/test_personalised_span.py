@@ -11,12 +11,12 @@ from scipy import sparse
 
 import dmtl
 from dmtl.algorithms._alone import LocalFit
-from dmtl.algorithms.wrappers._personalised import geometry
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core._decision import Notice
 from dmtl.planner.checked_run import get_decision_log
 from dmtl.settings.specs import make_from_spec
+from dmtl.stats.linear.spectrum import CentredRows
 from tests.support.mixed import LOSSES, build, draw_rows
 
 
@@ -32,12 +32,10 @@ def test_the_last_step_in_the_span_has_the_model_of_the_dense_one(loss, kind, mo
     )
     local = LocalFit(task.alone()[0])
     first_models, last_models = local.model / 2 + rng.normal(0, 0.05, (2, 4, task.dim))
-    monkeypatch.setattr(geometry, "_MAX_ROTATED_ENTRIES", 0)
-    dense_model = personalise_by_groups(task, local, first_models, last_models, 5)
-    monkeypatch.setattr(geometry, "MAX_MIXED_PARAMETERS", 0)
-    monkeypatch.setattr(geometry, "decompose_products", None)
-    assert not np.allclose(dense_model, local.model)
-    np.testing.assert_allclose(personalise_by_groups(task, local, first_models, last_models, 5), dense_model, atol=1e-7)
+    model = personalise_by_groups(task, local, first_models, last_models, 5)
+    assert not np.allclose(model, local.model)
+    monkeypatch.setattr(CentredRows, "_is_wide", False)
+    np.testing.assert_allclose(personalise_by_groups(task, local, first_models, last_models, 5), model, atol=1e-7)
 
 
 @pytest.mark.parametrize("loss", ["least-squares", "logistic"])

@@ -15,7 +15,6 @@ import numpy as np
 from dmtl.algorithms._alone import LARGE_WORK, LocalFits, fit_alone, fit_alone_with_cache
 from dmtl.algorithms.auto.adaptive_gossip.posteriors import (
     FIRST_VOTE,
-    MAX_BATCHED_FEATURES,
     SHARING_TASKS,
     Conditioned,
     OwnPosterior,
@@ -34,6 +33,7 @@ from dmtl.core._batched.values import collect_objects, each, either, number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 from dmtl.stats.linear.numerics import compute_median
+from dmtl.stats.linear.task_posterior import MAX_BATCHED_FEATURES
 
 _TIME_SCALE = 20
 """The number of rounds after which the centre's steps are halved. Models from about then get the most weight."""
@@ -231,7 +231,7 @@ class AdaptiveGossip(Algorithm[State]):
         The rounds could not remove the noise that the centre has collected there.
         """
         posterior = self.get_posterior(task, old_scales)
-        scales = estimate_scales_from_centre(posterior.get_slopes(centre)).astype(old_scales.dtype)
+        scales = estimate_scales_from_centre(posterior.shared.get_slopes(centre)).astype(old_scales.dtype)
         factors = np.minimum(scales / old_scales, 1)
         return scales, posterior.multiply_slopes(centre, factors), posterior.multiply_slopes(echo, factors)
 

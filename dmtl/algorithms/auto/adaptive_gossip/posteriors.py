@@ -24,19 +24,16 @@ from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import to_dense
-from dmtl.stats.linear.classifier import ClassRows, Fit, choose_precision
+from dmtl.stats.linear.classifier import Fit
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
-from dmtl.stats.linear.posterior import PosteriorGrid, compute_posteriors
+from dmtl.stats.linear.posterior import PosteriorGrid, compute_log_evidence, compute_posteriors
 from dmtl.stats.linear.ridge_prior import compute_log_prior
-from dmtl.stats.linear.spectrum import CentredRows, Spectrum
+from dmtl.stats.linear.task_posterior import ClassifierPosterior, TaskPosterior, make_task_posterior
 
 FIRST_VOTE = np.array([1.0, 1.0])
 """The initial vote on the log variances of the slopes and of the level."""
 SHARING_TASKS = 10
 """The assumed number of tasks that share the centre. Each rank applies one share of its zero-mean normal prior."""
-MAX_BATCHED_FEATURES = 64
-"""Regressions with up to this many features are conditioned in batches. Copying more axes would cost what it saves."""
 
 _SLOPE_GRID = np.log(np.geomspace(1e-3, 1e5, 17))
 _LEVEL_GRID = np.log(np.geomspace(1e-2, 1e8, 11))
@@ -85,40 +82,27 @@ class Conditioned(NamedTuple):
 
 
 class OwnPosterior(ABC):
-    """The posterior of one task's model, computed along the principal axes of the task's training rows."""
+    """A task's ``TaskPosterior`` under the priors of gossip."""
 
     leverage = 0.0
     """The leverage of a row on the centre, from 0 to 1. Only classification estimates it."""
 
     def __init__(self, task: Likelihood, local: LocalFit) -> None:
-        rows = cast(Observations, task._get_observations(keeps_sparse=True))
         self.task = task  # A cache uses the task's id as a key, and this reference keeps the id unique.
-        self.local = local
-        self._rows = rows
-        self._weights = rows.weights / rows.weights.mean() if task.has_noise else rows.weights
-        self._has_level = bool(task.intercepts)
-        self._features = count_features(task)
-        table = to_dense(rows.x, "'adaptive-gossip'")[:, : self._features]
-        self._centred_rows = CentredRows(table, self._weights, self._has_level)
-        self._mean_row = self._centred_rows.mean
-        self._level = self._has_level * float(self._weights @ rows.y) / len(table)
-        self._column_squares = np.einsum("m,mp,mp->p", self._weights, table, table)
-        self._set_scales(np.ones(self._features))
-
-    def _set_scales(self, scales: Vec) -> None:
-        """Find the principal axes of the rows whose features are multiplied by the ``scales`` (p,)."""
-        self.scales = scales
-        rounding = CANCELLATION_TOLERANCE * float(self._column_squares @ scales**2)
-        spectrum = self._centred_rows.decompose(self._rows.y - self._level, rounding, scales)
-        self._axes = np.ascontiguousarray(spectrum.combine(spectrum.vectors))
-        self._prepare(spectrum)
+        self.local = local._replace(posterior=None)
+        self.shared: TaskPosterior = local.posterior or make_task_posterior(task)
+        self._unscaled = self.shared if task.has_noise else None  # Only a regression tries equal scales again.
+        self._weights = self.shared.rows.weights
+        self._features = self.shared.rows.shape[0]
+        self._prepare()
 
     def rescale(self, scales: Vec) -> Self:
         """Return the posterior of the same rows, for slopes with these relative prior standard deviations (p,)."""
-        if scales.astype(np.float64, copy=False).tobytes() == self.scales.tobytes():  # Faster than np.array_equal.
+        if scales.astype(np.float64, copy=False).tobytes() == self.shared.scales.tobytes():  # np.array_equal is slower.
             return self
         posterior = copy(self)
-        posterior._set_scales(scales.astype(np.float64))
+        posterior.shared = (self._unscaled or self.shared).rescale(scales)
+        posterior._prepare()
         return posterior
 
     @cached_property
@@ -134,8 +118,8 @@ class OwnPosterior(ABC):
         """Return the log evidence of a ridge around zero whose strength is unknown."""
 
     @abstractmethod
-    def _prepare(self, spectrum: Spectrum) -> None:
-        """Precompute the quantities of all rounds from the ``spectrum`` of the scaled rows."""
+    def _prepare(self) -> None:
+        """Precompute the quantities that all rounds with the present scales need."""
 
     @abstractmethod
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
@@ -157,49 +141,30 @@ class OwnPosterior(ABC):
         """
         return False
 
-    def get_slopes(self, model: Vec) -> Mat:
-        """Return the slopes (p, c) of a ``model`` (d,)."""
-        return model.reshape(self._rows.x.shape[1], -1)[: self._features]
-
     def multiply_slopes(self, model: Vec, factors: Vec | float) -> Vec:
         """Return the ``model`` (d,) at the same level, with each feature's slopes times one of the ``factors`` (p,)."""
-        return model + self._join(self.get_slopes(model) * (np.reshape(factors, (-1, 1)) - 1), np.zeros(1))
-
-    def _to_model(self, coordinates: Mat, level: Vec) -> Vec:
-        """Return the model (d,) with these coordinates (r, c) of the slopes, and this ``level`` (c,)."""
-        return self._join(self.scales[:, None] * (self._axes.T @ coordinates), level)
-
-    def _join(self, slopes: Mat, level: Vec) -> Vec:
-        """Return the model (d,) with these ``slopes`` (p, c) and this ``level`` (c,)."""
-        return np.concatenate((slopes.ravel(), level - self._mean_row @ slopes)) if self._has_level else slopes.ravel()
-
-    def _to_coordinates(self, model: Vec) -> tuple[Mat, Vec]:
-        """Return the coordinates (r, c) of the slopes of a ``model`` (d,), and its level (c,)."""
-        matrix = model.reshape(self._features + self._has_level, -1)
-        slopes = matrix[: self._features]
-        return self._axes @ (slopes / self.scales[:, None]), self._has_level * matrix[-1] + self._mean_row @ slopes
+        changes = self.shared.get_slopes(model) * (np.reshape(factors, (-1, 1)) - 1)
+        return model + self.shared.join(changes, np.zeros(1))
 
 
 class _OfNumbers(OwnPosterior):
     """The exact posterior of least squares on a grid of variances, which are multiples of the unknown noise."""
 
-    def _prepare(self, spectrum: Spectrum) -> None:
+    def _prepare(self) -> None:
+        spectrum = self.shared.spectrum
         self._count = len(self._weights)
-        self._unexplained = spectrum.unexplained + CANCELLATION_TOLERANCE * self._weights @ self._rows.y**2 + _TINY
+        self._level = self.shared.rows.mean_target
+        rounding = CANCELLATION_TOLERANCE * self._weights @ self.shared.rows.observations.y**2
+        self._unexplained = spectrum.unexplained + rounding + _TINY
         variances = np.exp(_SLOPE_GRID) / max(self._features, 1)
-        # Zero axes change no posterior, and give all tasks the same shapes. Single ranks need them for equal bits.
-        zeros = np.zeros(self._features - len(self._axes) if self._features <= MAX_BATCHED_FEATURES else 0)
-        self._axes = np.concatenate((self._axes, np.zeros((len(zeros), self._features))))
-        self._grid = compute_posteriors(
-            np.append(spectrum.values, zeros), np.append(spectrum.products, zeros), variances
-        )
+        self._grid = compute_posteriors(spectrum.values, spectrum.products, variances)
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
 
     def _compute_log_evidence(self, grid: PosteriorGrid, level_residual: float) -> Mat:
         """Return the log evidence (g, l) for the variances of the slopes and of the level."""
         squares = grid.squares[:, None] + (self._unexplained + level_residual**2 / self._level_variances)
         log_determinants = grid.log_determinants[:, None] + np.log(self._level_variances)
-        return cast(Mat, (self._count * np.log(squares) + log_determinants) / -2)
+        return compute_log_evidence(log_determinants, squares, self._count)
 
     def _compute_ridge_evidence(self) -> float:
         """Return the log evidence of a ridge around zero, with the prior of ``l2=auto`` on its strength."""
@@ -210,8 +175,10 @@ class _OfNumbers(OwnPosterior):
         return float(normalise_log_weights(log_evidence.reshape(1, -1))[1][0])
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
-        coordinates, (level,) = self._to_coordinates(centre)
-        grid = self._grid._replace(prior_means=coordinates.T)
+        shared = self.shared
+        coordinates = shared.to_coordinates(shared.get_slopes(centre))
+        (level,) = shared.compute_levels(centre)
+        grid = self._grid._replace(prior_means=coordinates)
         level_residual = self._level - level
         log_evidence = self._compute_log_evidence(grid, level_residual)
         max_log_evidence = log_evidence.max()
@@ -220,9 +187,9 @@ class _OfNumbers(OwnPosterior):
         total = weights.sum()
         slope_weights = weights.sum(axis=1) / total
         level_weights = weights.sum(axis=0) / total
-        move = slope_weights @ grid.means - coordinates[:, 0]
+        move = slope_weights @ grid.means - coordinates
         level_move = level_residual * (1 - level_weights @ (1 / self._level_variances) / self._count)
-        model = centre + self._to_model(move[:, None], level_move)
+        model = centre + shared.join(shared.to_slopes(move), level_move)
         own_vote = np.array([slope_weights @ _SLOPE_GRID, level_weights @ _LEVEL_GRID], like=weights)
         return Conditioned(model, own_vote, number(max_log_evidence + np.log(total)))
 
@@ -251,19 +218,14 @@ class _OfClasses(OwnPosterior):
       counts with the evidence of its ridge, in the same approximation.
     """
 
-    def _prepare(self, spectrum: Spectrum) -> None:
-        rows = self._rows
-        classes = self.task.dim // rows.x.shape[1]
-        labels = rows.y[None] if classes == 1 else np.equal.outer(np.arange(classes), rows.y)
-        table = to_dense(rows.x, "'adaptive-gossip'")[:, : self._features]
-        dtype = choose_precision(len(table), len(self._axes), classes)
-        coordinates = np.full((len(self._axes) + 1, len(table)), self._has_level, dtype)
-        np.matmul((self._axes * self.scales).astype(dtype), (table - self._mean_row).astype(dtype).T, coordinates[:-1])
-        self._class_rows = ClassRows(coordinates, labels, self._weights)
+    def _prepare(self) -> None:
+        self._class_rows = cast(ClassifierPosterior, self.shared).class_rows
+        self._axis_count = len(self.shared.spectrum.values)
+        labels = self._class_rows.labels
         centred_labels = labels - np.average(labels, axis=1, weights=self._weights, keepdims=True)
-        self.leverage = self._estimate_leverage(spectrum.values)
-        margin = _ABSORBED_MARGIN * self.leverage * (2 if classes == 1 else 1)
-        self._absorbed_scores = (margin * centred_labels).astype(dtype)
+        self.leverage = self._estimate_leverage(self.shared.spectrum.values)
+        margin = _ABSORBED_MARGIN * self.leverage * (2 if len(labels) == 1 else 1)
+        self._absorbed_scores = (margin * centred_labels).astype(labels.dtype)
 
     def _estimate_leverage(self, squares: Vec) -> float:
         """Return a row's leverage on the centre, from the effective number of features and the rows of all tasks.
@@ -277,12 +239,12 @@ class _OfClasses(OwnPosterior):
 
     def _list_deviations(self, slope_variance: float, level_variance: float) -> Vec:
         """Return the prior standard deviations (r + 1,) of the coordinates and of the level."""
-        slope_variances = np.full(len(self._axes), slope_variance / max(self._features, 1))
+        slope_variances = np.full(self._axis_count, slope_variance / max(self._features, 1))
         return cast(Vec, np.sqrt(np.append(slope_variances, level_variance)))
 
     def _compute_ridge_evidence(self) -> float:
         rows = self._class_rows
-        point = np.zeros((len(rows.labels), len(self._axes) + 1))
+        point = np.zeros((len(rows.labels), self._axis_count + 1))
         fit = rows.assess(np.zeros_like(rows.labels))
         log_evidence = np.full(len(_ALONE_VARIANCES), -np.inf)
         for index, variance in enumerate(_ALONE_VARIANCES):
@@ -294,17 +256,14 @@ class _OfClasses(OwnPosterior):
                 break
         return float(np.logaddexp.reduce(log_evidence)) - log(len(log_evidence))
 
-    def _to_point(self, model: Vec) -> Mat:
-        """Return the coordinates and the level (c, r + 1) of a ``model`` (d,)."""
-        return np.vstack(self._to_coordinates(model)).T
-
     def stretch(self, centre: Vec) -> Vec:
         """Return the ``centre`` (d,) after one Newton step on a common factor of its slopes."""
         rows = self._class_rows
         weights = self._weights
-        scores = rows.score(self._to_point(centre.astype(np.float64, copy=False))) - self._absorbed_scores
+        scores = rows.score(self.shared.to_points(centre.astype(np.float64, copy=False))) - self._absorbed_scores
         probabilities = rows.assess(scores).probabilities
-        changes = scores - (self._has_level * (scores @ weights) / weights.sum()).astype(scores.dtype)[:, None]
+        levels = self.shared.rows.has_level * (scores @ weights) / weights.sum()
+        changes = scores - levels.astype(scores.dtype)[:, None]
         if len(changes) > 1:
             changes -= changes.mean(axis=0)
         errors = probabilities - rows.labels + changes / float(weights.sum() * _SCORE_VARIANCE)
@@ -313,7 +272,7 @@ class _OfClasses(OwnPosterior):
         return self.multiply_slopes(centre, 1 - min(max(step, -_MAX_STRETCH), _MAX_STRETCH))
 
     def has_settled(self, mode: Vec, last_mode: Vec) -> bool:
-        squares = np.square(self._to_point(mode - last_mode)).mean(axis=0) @ self._class_rows.mean_squares
+        squares = np.square(self.shared.to_points(mode - last_mode)).mean(axis=0) @ self._class_rows.mean_squares
         return bool(squares < _SETTLED_SCORES**2)
 
     def _count_uncertain_rows(self, scores: Mat) -> float:
@@ -325,7 +284,7 @@ class _OfClasses(OwnPosterior):
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         """Search from the last mode, or from the centre if that is likelier. The next search goes on from there."""
         rows = self._class_rows
-        starts = np.array([self._to_point(centre), self._to_point(last_mode - centre)])
+        starts = self.shared.to_points(np.array([centre, last_mode - centre]))
         scores = rows.score(starts)
         scores[1] += scores[0]
         starts[0] = 0
@@ -341,8 +300,7 @@ class _OfClasses(OwnPosterior):
         laplace = rows.condition(starts[best], fit, deviations, factors, _COST_TOLERANCE, _MAX_STEPS)
         points = laplace.points
         (weights,), (log_evidence,) = normalise_log_weights((laplace.log_evidence + _LOG_FACTOR_PRIOR)[None])
-        deviation = np.tensordot(weights, points, 1).T
-        mode = centre + self._to_model(deviation[:-1], deviation[-1])
+        mode = centre + self.shared.to_models(np.tensordot(weights, points, 1))
         level_variances = np.square(points[..., -1]).mean(axis=1) + laplace.last_variances
         own_vote = np.array([weights @ np.log(factors * variances[0]), np.log(weights @ level_variances)])
         return Conditioned(mode, own_vote, float(log_evidence))

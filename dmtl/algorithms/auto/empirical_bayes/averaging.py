@@ -25,7 +25,7 @@ from dmtl.algorithms.auto.empirical_bayes.candidates import Family, Support, mak
 from dmtl.algorithms.auto.empirical_bayes.numbers import ROUNDING
 from dmtl.algorithms.auto.empirical_bayes.rows import Rows
 from dmtl.core.types import Block, Mat, Vec
-from dmtl.stats.mixed.alone import CHANCE_FACTOR
+from dmtl.stats.linear.spectrum import CHANCE_FACTOR
 
 SPREADS = np.geomspace(0.003, 3e4, 13)
 """The grid of the variance that v adds to a score, relative to the noise variance."""
