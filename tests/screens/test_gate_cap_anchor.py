@@ -454,7 +454,7 @@ def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_step_clipping()
     assert "held_out = 0.3" in to_toml(several)
     assert plan(parse_config({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
     same = plan(parse_config({**MULTI, "screen": "auto", "partition": "iid"})).config
-    assert (same.screen, same.held_out) == ([{"name": "step-clipping", "min_scale": 1.0, "tolerance": np.inf}], 0.0)
+    assert (same.screen, same.held_out) == ([{"name": "step-clipping", "min_scale": 0.0, "tolerance": np.inf}], 0.0)
     piped = plan(parse_config({**MULTI, "screen": "clip:tau=1+auto"})).config
     assert [part["name"] for part in piped.screen] == ["clip", "gate-cap-anchor"]
 

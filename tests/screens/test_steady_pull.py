@@ -14,6 +14,7 @@ from dmtl.core.task import Layer
 from dmtl.screens import StepClipping, _steady_pull
 from dmtl.screens._geometry import FIRST, LAST, ZERO, measure_geometry
 from dmtl.screens._steady_pull import compute_pull_shares
+from dmtl.screens._step_limits import StepHistory
 from tests.contracts.test_screen import view
 
 LENGTH = 2000
@@ -120,7 +121,8 @@ def test_a_change_that_chance_would_give_is_no_pull():
         return model + steps - model * (np.arange(50) > 0)
 
     start = 1e3 * np.eye(50)[0]
-    assert run_screen(make_rows, start, first_vector=-start, last_result=start).trust[3] > 0.8
+    state = {"first_vector": -start, "last_result": start, "history": StepHistory(scale=1e3)}
+    assert run_screen(make_rows, start, **state).trust[3] > 0.8
 
 
 @pytest.mark.parametrize(("own_sign", "lean", "is_spared"), [(-1, 1, True), (1, 1, False), (-1, -1, False)])
