@@ -97,7 +97,7 @@ def _find_dominant_terms(terms: Mat, min_count: int, with_combinations: bool) ->
     is_real = eigenvalues > _ROUNDING**2
     basis = columns @ (eigenvectors[:, is_real] / np.sqrt(eigenvalues[is_real]))
     for row in np.flatnonzero(may_dominate(np.square(basis).sum(axis=1), basis.shape[1])):
-        is_dominant[row] = _dominates(basis, row, min_count, 1)
+        is_dominant[row] = _dominates(basis, int(row), min_count, 1)
     return is_dominant
 
 

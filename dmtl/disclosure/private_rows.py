@@ -80,30 +80,37 @@ class SummedRows:
     def find_exposed(self, rows: Mask, with_targets: bool = True, is_whole_sum: bool = True) -> Mask:
         """Return those of some ``rows`` (m,) that their sums would single out, by a column or a combination of them.
 
-        Combinations and extreme features count only if these rows are a whole sum that others can compute.
+        Combinations count only if these rows are a whole sum that others can compute.
         """
         columns = np.hstack((self.features[rows], self.targets[rows])) if with_targets else self.features[rows]
         is_exposed = np.zeros_like(rows)
         is_exposed[rows] = find_rare_cells(columns, self._get_groups(rows), self.min_count).any(axis=1)
         if is_whole_sum and rows.any() and not is_exposed.any():
-            is_exposed[rows] = find_dominant_rows(self.features[rows], self._get_groups(rows), self.min_count)
-            if not is_exposed.any():
-                is_exposed[rows] = find_marked_rows(columns, self.min_count, self._get_groups(rows))
-        if self.groups is not None and self.is_nested and not is_exposed.any():
-            # The passes of a nested fit show the sums over the groups of each size, and so over those of one row.
-            labels, sizes = np.unique(self.groups[rows], return_counts=True)
-            is_single = rows & np.isin(self.groups, labels[sizes == 1])
-            if 0 < is_single.sum() < rows.sum():
-                return self.find_exposed(is_single, is_whole_sum=is_whole_sum)
+            is_exposed[rows] = find_marked_rows(columns, self.min_count, self._get_groups(rows))
+        if not is_exposed.any() and (is_single := self._find_single_rows(rows)).any():
+            return self.find_exposed(is_single, is_whole_sum=is_whole_sum)
         return is_exposed
+
+    def find_dominant(self, rows: Mask, with_targets: bool) -> Mask:
+        """Return those of some ``rows`` (m,) that dominate their sums by an extreme number. Classes have none."""
+        has_numbers = with_targets and self.targets.shape[1] == 1
+        columns = np.hstack((self.features[rows], self.targets[rows])) if has_numbers else self.features[rows]
+        is_dominant = np.zeros_like(rows)
+        is_dominant[rows] = find_dominant_rows(columns, self._get_groups(rows), self.min_count)
+        if not is_dominant.any() and (is_single := self._find_single_rows(rows)).any():
+            return self.find_dominant(is_single, with_targets)
+        return is_dominant
+
+    def is_fold_dominated(self, is_in_fold: Mask) -> bool:
+        """Return whether a unit dominates a fold, alone or together with the summary of the complete rows."""
+        rows = is_in_fold & self.is_shared
+        sums = [rows, *(rows ^ cell for cell in self.list_cells()[1:])]
+        return any(self.find_dominant(summed, with_targets=True).any() for summed in sums)
 
     def find_exposed_by_fold(self, is_in_fold: Mask) -> Mask:
         """Return the rows that a fold would single out, alone or together with the summary of the complete rows."""
         rows = is_in_fold & self.is_shared
         is_exposed = self.find_exposed(rows)
-        if self.targets.shape[1] == 1 and not is_exposed.any():  # Classes have no extreme values.
-            table = np.hstack((self.features[rows], self.targets[rows]))
-            is_exposed[rows] = find_dominant_rows(table, self._get_groups(rows), self.min_count)
         if self.is_incomplete is not None and (is_incomplete := self.is_incomplete & self.is_shared).any():
             for cell in (rows & is_incomplete, rows & ~is_incomplete):
                 is_exposed |= self.find_exposed(cell, is_whole_sum=False)
@@ -165,6 +172,8 @@ class SummedRows:
                 is_shared &= ~is_incomplete
             elif (is_exposed := np.any([self.find_exposed(cell, with_targets=False) for cell in cells], axis=0)).any():
                 is_shared &= ~mark_whole_units(is_exposed, self.groups)
+            elif (is_exposed := np.any([self.find_dominant(cell, with_targets=False) for cell in cells], axis=0)).any():
+                is_shared &= ~is_exposed
             elif (is_unusual := self._find_unusual_size(is_shared)).any():
                 is_shared &= ~is_unusual
             elif exposes_private_rows():
@@ -186,6 +195,16 @@ class SummedRows:
             else:
                 return replace(self, is_shared=is_shared)
         return None
+
+    def _find_single_rows(self, rows: Mask) -> Mask:
+        """Return those of some ``rows`` (m,) that are alone in their group, if their sum differs from that of all.
+
+        The passes of a nested fit show the sums over the groups of each size, and so over those of one row.
+        """
+        if self.groups is None or not self.is_nested:
+            return np.zeros_like(rows)
+        labels, sizes = np.unique(self.groups[rows], return_counts=True)
+        return np.asarray(rows & np.isin(self.groups, labels[sizes == 1]) & (sizes > 1).any())
 
     def _find_unusual_size(self, rows: Mask) -> Mask:
         """Return those of some ``rows`` (m,) whose group a nested summary would single out by its number of rows.

@@ -91,10 +91,11 @@ def test_a_site_with_one_gap_keeps_that_row_and_four_others_out_of_all_its_summa
     config = dmtl.Config(data=f"{data},target=y,missing=mean", test=0.0, algorithm="auto:validation_folds=5")
     whole, complete, *folds = dmtl.plan(config).node(0).algorithm.session.compute_first_summaries(0)
     assert whole.rows == complete.rows == 55
-    distinct_folds = {fold.linear.tobytes(): fold for fold in folds}.values()  # A dominated fold joins another.
-    assert len(distinct_folds) >= 4
-    assert sum(whole.rows - fold.rows for fold in distinct_folds) == 55
-    assert min(whole.rows - fold.rows for fold in folds) >= 9
+    if loss == "least-squares":  # One severity would dominate a fold.
+        assert all(np.array_equal(fold.linear, whole.linear) for fold in folds)
+    else:
+        assert sum(whole.rows - fold.rows for fold in folds) == 55
+        assert min(whole.rows - fold.rows for fold in folds) >= 9
 
 
 def test_sites_that_are_too_small_to_send_change_nothing_for_the_others(tmp_path):
@@ -135,5 +136,5 @@ def test_a_column_that_is_rare_at_every_site_is_not_called_constant_alone(tmp_pa
 def test_sites_with_enough_rows_are_told_that_rows_with_rare_values_do_not_count(tmp_path):
     table = confounded(rows=10).fillna(0.0)
     table["treated"] = (table.groupby("site").cumcount() < 2).astype(int)
-    with pytest.raises(dmtl.ConfigError, match="each needs 9 without a rare value"):
+    with pytest.raises(dmtl.ConfigError, match="each needs 9 without a rare or extreme value"):
         dmtl.fit(write_sites(table, tmp_path), "y", folds=0, algorithm="mixed-model")

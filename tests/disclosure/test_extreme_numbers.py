@@ -6,6 +6,7 @@ import pytest
 import dmtl
 from dmtl.disclosure.dominance import clip_dominant_cells, find_dominant_rows
 from dmtl.disclosure.extreme_targets import add_covering_noise, blend_extreme_counts
+from dmtl.stats.mixed.pooled import fit_ridge
 from tests.planner.test_rebuilt_rows import draw_site, plan_sites
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -90,7 +91,24 @@ def test_a_row_that_dominates_only_its_fold_stays_in_the_summary_of_all_rows(tmp
     plan = plan_sites(tables, tmp_path, 3, algorithm=FOLDS)
     sums = list_sums(plan)
     assert sums[0][-1, FEATURES] == pytest.approx(ROWS)
-    assert min(count for total in sums if (count := total[-1, FEATURES]) > 1) > 16**2 / 2
+    assert all(np.array_equal(total, sums[0]) for total in sums[1:6])
+
+
+def test_a_site_that_sends_all_rows_for_each_fold_is_still_scored_on_rows_that_it_has_held_out(tmp_path):
+    for site in range(3):
+        table = draw_site(160, site, features=9).eval("y = y + x2 + x3 + x4")
+        table.loc[0, "x1"] = 11
+        table.to_csv(tmp_path / f"{site}.csv", index=False)
+    config = dmtl.Config(data=f"{tmp_path},target=y,min_count=3", test=0.0, algorithm=FOLDS)
+    session = dmtl.plan(config).node(0).algorithm.session
+    fold = session.subsets[-1]
+    assert 0 in fold.undivided_ranks
+    tables = [fold.own_tasks[0].rows, *(fold.get_disclosed_task(rank).rows for rank in (1, 2))]
+    assert fold.own_pooled[0] == pytest.approx(fit_ridge(tables, fold.design)[0])
+    guarded, plain = (
+        dmtl.fit(tmp_path, "y", min_count=count, progress=False).summary().validation.scores[0] for count in (3, 1)
+    )
+    assert (guarded.model, guarded.pooled) == pytest.approx((plain.model, plain.pooled), rel=0.01)
 
 
 def test_an_extreme_target_among_the_incomplete_rows_is_covered_by_these(tmp_path):

@@ -187,7 +187,7 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
     if withholding_count > rank_count / 2 if is_chosen_by_auto else withholding_count == rank_count:
         return (
             f"{withholding_count} of {rank_count} sites have too few {units} to share a summary of {parameters} "
-            f"parameters (each needs {ROWS_PER_PARAMETER * design.features} without a rare value{way_out})"
+            f"parameters (each needs {ROWS_PER_PARAMETER * design.features} without a rare or extreme value{way_out})"
         )
     return ""
 

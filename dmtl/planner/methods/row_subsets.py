@@ -10,7 +10,8 @@ A fold keeps the agreed scale of the columns and the imputed values. Everything 
 the screen, sees only the fold's training rows.
 
 A summary holds the sufficient statistics of some rows. A site with a minimum count keeps its private rows out of all
-its summaries; see ``disclosure.private_rows``.
+its summaries; see ``disclosure.private_rows``. If a row would dominate one of its folds, it sends the summary of all
+rows for each. That leaves its test rows held out, because the prior of a task is estimated from the other tasks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -57,16 +58,21 @@ def make_subsets(
             for subset in (full_subset, *fold_subsets):
                 subset.substitutes[rank] = task
             continue
-        is_covered = site.covered_rows is not None
-        if is_covered or not site.is_shared.all():
+        if site.covered_rows is not None or not site.is_shared.all():
             full_subset.substitutes |= _make_tasks(plan, {rank: site.is_shared}, design, summed_rows)
+        fold_rows = choose_fold_rows(plan, rank, site, folds, fold_count) if fold_count else []
+        if fold_rows is None:
+            for subset in fold_subsets:
+                subset.substitutes[rank] = full_subset.get_disclosed_task(rank)
+                subset.undivided_ranks.add(rank)
+            continue
         has_secret_weights = design.has_noise and site.has_weights_by_size
-        for fold, rows in enumerate(choose_fold_rows(plan, rank, site, folds, fold_count) if fold_count else ()):
+        for fold, rows in enumerate(fold_rows):
             if not rows.any():
                 fold_subsets[fold].substitutes[rank] = None
             elif has_secret_weights:
-                fold_subsets[fold].substitutes[rank] = _make_task_with_secret_weights(plan, rank, site, rows, design)
-            elif is_covered or not np.array_equal(
+                fold_subsets[fold].substitutes[rank] = _make_task_with_secret_weights(plan, rank, rows, design)
+            elif not np.array_equal(
                 rows, align_to_rows(plan, rank, folds[list_training_rows(plan, rank)], len(rows)) != fold
             ):
                 fold_subsets[fold].substitutes |= _make_tasks(plan, {rank: rows}, design, summed_rows)
@@ -95,12 +101,12 @@ def _make_tasks(
     return dict(zip(rows, make_own_tasks(tasks, design), strict=True)) if tasks else {}
 
 
-def _make_task_with_secret_weights(plan: Plan, rank: int, site: SummedRows, rows: Mask, design: Design) -> OwnTask:
+def _make_task_with_secret_weights(plan: Plan, rank: int, rows: Mask, design: Design) -> OwnTask:
     """Return the local task of some training ``rows`` of least squares, with secret changes of their weights.
 
     Each fold weighs the sizes of groups differently, so exact sums would single out a group of an unusual size.
     """
-    data = _take_rows(get_summed_data(plan, rank, site), rows, ~rows)
+    data = _take_rows(plan.dataset(rank), rows, ~rows)
     weights = data.weights or RowValues(*(np.ones_like(y) for y in (data.y, data.held_y, data.test_y)))
     factors = draw_secret_factors(len(data.y), to_dense(data.x, "a summary"), data.y)
     task: Any = plan.task.build(replace(data, weights=weights._replace(train=weights.train * factors)))
@@ -216,21 +222,35 @@ def fit_pooled_models(plan: Plan, folds: Sequence[Subset], disclosing_ranks: Col
     if "own" in (plan.config.standardise, plan.config.targets) or (design.hides_rows and not design.has_noise):
         return
     steps = count()
+    last_total: Vec = np.zeros(0)
 
     def sum_over_processes(sums: Vec) -> Vec:
+        nonlocal last_total
         if not (own_ranks := plan.own):
+            last_total = sums
             return sums
         topic = f"sums for the pooled model, step {next(steps)}"
         payloads = own_ranks.ask(topic, lambda rank: sums.tobytes() if rank == own_ranks.ranks[0] else b"", bytes)
         vectors: list[Vec] = [np.frombuffer(payload) for payload in payloads if len(payload) == sums.nbytes]
-        total: Vec = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * sums], axis=0)
-        return total
+        last_total = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * sums], axis=0)
+        return last_total
 
     tables = [[task.rows for task in map(fold.get_disclosed_task, sorted(disclosing_ranks)) if task] for fold in folds]
     # Another process may have sent anything.
     with suppress(np.linalg.LinAlgError, ArithmeticError), np.errstate(all="ignore"):
         for fold, model in zip(folds, fit_pooled(tables, design, sum_over_processes), strict=True):
             fold.pooled = model if np.isfinite(model).all() else None
+        if not design.has_noise:  # Only least squares is fitted under a minimum count, and in a single step.
+            return
+        for fold, total in zip(folds, np.split(last_total, len(folds)), strict=True):
+            fold.own_pooled = {rank: _fit_pooled_without_test_rows(fold, rank, total) for rank in fold.undivided_ranks}
+
+
+def _fit_pooled_without_test_rows(fold: Subset, rank: int, total: Vec) -> Vec:
+    """Return the pooled model of least squares for a rank whose share of the ``total`` sums includes its test rows."""
+    sent_sums = cast(OwnTask, fold.substitutes[rank]).rows
+    negated_sums = Summary(*(-part for part in cast(Any, sent_sums)))
+    return fit_pooled([[negated_sums, fold.own_tasks[rank].rows]], fold.design, total.__add__)[0]
 
 
 def unscale_test_targets(data: Dataset) -> Vec:

@@ -88,19 +88,21 @@ def get_summed_data(plan: Plan, rank: int, site: SummedRows | None) -> Dataset:
     return replace(data, x=x.astype(data.x.dtype), y=y.astype(data.y.dtype))
 
 
-def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fold_count: int) -> list[Mask]:
-    """Return the rows that a site summarises for each of the pool's ``folds``."""
+def choose_fold_rows(plan: Plan, rank: int, site: SummedRows, folds: Labels, fold_count: int) -> list[Mask] | None:
+    """Return the rows that a site summarises for each of the pool's ``folds``, or None if a row would dominate one."""
+    if site.covered_rows is not None:  # Only all rows together cover the extreme target.
+        return None
     rows = align_to_rows(plan, rank, list_training_rows(plan, rank), len(site.is_shared))
     _, first_rows, units = np.unique(plan.pool.group[rows], return_index=True, return_inverse=True)
     labels, parts = np.unique(folds[rows[first_rows]], return_inverse=True)
     min_size = Gate(site.min_count).count_required_rows(plan.dataset(rank).x.shape[1] + 1)
     rng = make_rng(plan.config.seed, Purpose.PARTITION, round=2)
     count = max(min(len(labels), len(np.unique(units[site.is_shared])) // min_size), 1)  # Other folds are merged.
-    if site.covered_rows is not None:  # Only all rows together cover the extreme target.
-        count = 1
     while count > 1 and (cells := site.repair_folds(parts % count, units, min_size, rng)) is None:
         count -= 1
     cell_of_row = cells[units] if count > 1 and cells is not None else 0
+    if count > 1 and any(site.is_fold_dominated(np.asarray(cell_of_row == cell)) for cell in range(count)):
+        return None
     return [site.is_shared & ~np.isin(cell_of_row, np.flatnonzero(labels == k) % count) for k in range(fold_count)]
 
 

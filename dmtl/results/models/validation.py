@@ -92,7 +92,8 @@ def _predict_folds(algorithm: Gossip, states: dict[str, NodeState]) -> dict[str,
             if len(rows.targets):
                 model_predictions = rows.predict(state.model.fold_models[fold_index])
                 alone_predictions = rows.predict(session.to_classes @ baseline)
-                pooled_predictions = None if fold.pooled is None else rows.predict(session.to_classes @ fold.pooled)
+                pooled = None if fold.pooled is None else fold.own_pooled.get(state.view.rank, fold.pooled)
+                pooled_predictions = None if pooled is None else rows.predict(session.to_classes @ pooled)
                 held_out[label].append(
                     HeldOut(rows.targets, rows.weights, model_predictions, alone_predictions, pooled_predictions)
                 )

@@ -41,6 +41,10 @@ class Subset:
     """For a fold, a function for each rank that returns its test rows. Taking them only when needed saves memory."""
     pooled: Vec | None = None
     """For a fold, one model for the training rows of all tasks, or None if the tasks have different scales."""
+    undivided_ranks: set[int] = field(default_factory=set)
+    """For a fold, the ranks whose substitutes include their test rows."""
+    own_pooled: dict[int, Vec] = field(default_factory=dict)
+    """For each of these ranks, the ``pooled`` model without its test rows, which only its process can compute."""
 
     def fit_posteriors(
         self, ranks: Sequence[int], priors: Sequence[Prior], arrived_share: float, is_last: bool
