@@ -71,3 +71,11 @@ def test_three_classes_of_other_digits_end_at_learning_alone_without_seals(monke
     assert measure_log_loss(tasks, "empirical-bayes") < limit
     monkeypatch.setattr("dmtl.algorithms.auto.empirical_bayes.method.cross_validate_prior", lambda *_: 1.0)
     assert measure_log_loss(tasks, "empirical-bayes") > limit
+
+
+def test_gossip_ends_near_learning_alone_on_two_digits_against_the_rest(monkeypatch):
+    tasks = pick_digits([{"rest": 0, rank: 1, (rank + 5) % 10: 2} for rank in range(6)], 100)
+    limit = 1.06 * measure_log_loss(tasks, "local:best=true")
+    assert measure_log_loss(tasks, "adaptive-gossip") < limit
+    monkeypatch.setattr("dmtl.algorithms.auto.baseline_check.validate_neighbours", lambda *_: 1.0)
+    assert measure_log_loss(tasks, "adaptive-gossip") > limit

@@ -27,8 +27,9 @@ chooses among those scales, equal ones, and those of the proposals' spread.
 
 **The result** is the average of the local model and of all m_t, each weighted by its evidence. So a long run keeps
 what its early rounds have gained. The evidence of a classifier overrates a centre that echoes its rows, so it keeps its
-own model if its neighbours are unlike it. An attacker who knows the rows can forge evidence, so all this is no
-guarantee. That comes from the last step, in ``wrappers/_personalised/limiting_step.py``.
+own model if its neighbours are unlike it, and stays near that model as far as it predicts held-out rows better; see
+``auto.baseline_check``. An attacker who knows the rows can forge evidence, so all this is no guarantee. That comes from
+the last step, in ``wrappers/_personalised/limiting_step.py``.
 
 **The files.** ``method`` has the round, ``posteriors`` computes m_t and v_k, and ``unlike`` has the check of a
 classifier. ``auto.feature_scales`` estimates S, and ``stats.linear.classifier`` finds a classifier's modes.

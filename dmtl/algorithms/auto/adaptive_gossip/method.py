@@ -80,6 +80,8 @@ class State(NamedTuple):
     """Whether the mode and the votes hardly moved when they were last computed."""
     is_unlike: bool = False
     """Whether the rank keeps the model that it learns alone, because its neighbours learn another task."""
+    validated_share: float = 1.0
+    """The share of its move from the model that it learns alone which a classifier takes; see ``baseline_check``."""
 
 
 @dataclass(frozen=True)
@@ -98,8 +100,11 @@ class AdaptiveGossip(Algorithm[State]):
     After 6 and 12 rounds, features with large slopes in c get more of the variance. For least squares the evidence
     decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
     A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. A classifier
-    keeps the latter if the first proposals predict its rows far worse than its other rows do. That is no
-    guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
+    keeps the latter if the first proposals predict its rows far worse than its other rows do. If it has chosen
+    that model by cross-validation, it tries a prior around the first proposals in the same folds, and stays near its
+    own model as far as that predicts better.
+    That is no guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both
+    where it can.
 
     For 'least-squares', 'logistic' and 'softmax' with up to 4,200 features; their l2 has no effect. It takes neither
     --stream nor --private. 'laplacian' runs this method if its strength is auto, or is left open.
@@ -159,7 +164,20 @@ class AdaptiveGossip(Algorithm[State]):
         # A screen that drops neighbours may still find the rank's cluster, or its honest neighbours.
         if not (cast(Likelihood, task).has_noise or mix._may_drop()):
             state = state._replace(is_unlike=each(_check_likeness, state, inbox.messages, is_valid, task))
+            state = state._replace(validated_share=each(self._validate, state, inbox.messages, is_valid, task))
         return call_by_branch(self.update, state, centre, inbox.messages, is_valid, task, is_used)
+
+    def _validate(self, state: State, messages: Block, is_valid: Mask, task: Task) -> float:
+        """Return the new ``validated_share`` of a classifier, which the first proposals decide."""
+        if state.is_unlike or not _has_first_proposals(state, is_valid):
+            return state.validated_share
+        baseline_loss = self.get_posterior(task, state.scales).local.held_out_loss
+        proposals = messages[is_valid, 0]
+        if baseline_loss == np.inf or _lacks_most_slopes(proposals, state.proposal):
+            return 1.0
+        from dmtl.algorithms.auto.baseline_check import validate_neighbours  # Regressions need not load it.
+
+        return validate_neighbours(cast(Likelihood, task), baseline_loss, proposals)
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
     def update(
@@ -192,7 +210,9 @@ class AdaptiveGossip(Algorithm[State]):
             scales = apply(self._choose_scales, state, centre - echo, vote, proposals, task)
         elif state.updates in _RENEWALS:
             scales, centre, echo = each(self._renew_classifier, scales, centre, echo, task)
-        conditioned, model, has_settled = apply(self._condition, task, scales, centre - echo, vote, state.mode)
+        conditioned, model, has_settled = apply(
+            self._condition, task, scales, centre - echo, vote, state.mode, state.validated_share
+        )
         mode, own_vote, log_evidence = conditioned
         if not np.isfinite(log_evidence):
             return state
@@ -216,13 +236,16 @@ class AdaptiveGossip(Algorithm[State]):
         return _propose(state, centre, echo, task)
 
     def _condition(
-        self, task: Task, scales: Vec, centre: Vec, vote: Vec, last_mode: Vec
+        self, task: Task, scales: Vec, centre: Vec, vote: Vec, last_mode: Vec, validated_share: float
     ) -> tuple[Conditioned, Vec, bool]:
         """Return the posterior around the ``centre`` (d,), the round's model (d,), and whether the mode has settled."""
         posterior = collect_objects(self.get_posterior, task, scales)
         conditioned = posterior.condition(posterior.stretch(centre), vote, last_mode)
         mode = conditioned.mode
-        model = mode if cast(Likelihood, task).has_noise else mode + _LOCAL_SHARE * (posterior.local.model - mode)
+        model = mode
+        if not cast(Likelihood, task).has_noise:
+            local_share = _LOCAL_SHARE + (1 - _LOCAL_SHARE) * (1 - validated_share)
+            model = mode + local_share * (posterior.local.model - mode)
         return conditioned, model, posterior.has_settled(mode, last_mode)
 
     def _renew_classifier(self, old_scales: Vec, centre: Vec, echo: Vec, task: Task) -> tuple[Vec, Vec, Vec]:
@@ -264,10 +287,20 @@ class AdaptiveGossip(Algorithm[State]):
         return self.posteriors[key]
 
 
+def _has_first_proposals(state: State, is_valid: Mask) -> bool:
+    """Return whether this is a rank's first update, in a run whose ranks began by proposing their local models."""
+    return not state.updates and bool(is_valid.any()) and np.array_equal(state.proposal, state.x)
+
+
+def _lacks_most_slopes(proposals: Mat, own_proposal: Vec) -> bool:
+    """Return whether a compressor has so far sent less than half of the numbers of the ``proposals`` (k, d)."""
+    return bool(2 * np.count_nonzero(proposals) < len(proposals) * np.count_nonzero(own_proposal))
+
+
 @np.errstate(all="ignore")  # False proposals may overflow.
 def _check_likeness(state: State, messages: Block, is_valid: Mask, task: Task) -> bool:
     """Return the new ``is_unlike`` of a classifier. The first update decides, if the ranks propose local models."""
-    if state.updates or not is_valid.any() or not np.array_equal(state.proposal, state.x):
+    if not _has_first_proposals(state, is_valid):
         return state.is_unlike
     from dmtl.algorithms.auto.adaptive_gossip.unlike import are_neighbours_unlike  # Regressions need not load it.
 
@@ -307,8 +340,8 @@ def _list_candidate_scales(state: State, centre: Vec, proposals: Mat) -> Mat:
     candidates = [spread_scales, np.ones(features)]
     if state.updates:
         candidates = [state.scales, *candidates, estimate_scales_from_centre(centre[:features, None])]
-    elif 2 * np.count_nonzero(proposals) < len(proposals) * np.count_nonzero(state.proposal):
-        candidates = [state.scales]  # A compressor has not yet sent most slopes, whose zeros would pass for agreement.
+    elif _lacks_most_slopes(proposals, state.proposal):
+        candidates = [state.scales]  # The zeros would pass for agreement.
     return np.array(candidates)
 
 
