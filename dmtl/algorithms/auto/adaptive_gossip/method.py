@@ -153,19 +153,20 @@ class AdaptiveGossip(Algorithm[State]):
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the proposal and the votes."""
-        return state.proposal, *(state.ballot[row] for row in range(len(state.ballot)))
+        return state.proposal, *state.ballot
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Screen the proposals, and update the rank with the resulting centre."""
         apply_edge_weights(mix, inbox, view)
         centre = mix(0)
-        is_valid = inbox.valid
-        is_used = mix._find_used(is_valid)
+        is_valid = mix._find_valid(inbox)
+        is_used = mix._find_used(is_valid) if mix._may_drop() else None
         # A screen that drops neighbours may still find the rank's cluster, or its honest neighbours.
-        if not (cast(Likelihood, task).has_noise or mix._may_drop()):
+        if is_used is None and not cast(Likelihood, task).has_noise:
             state = state._replace(is_unlike=each(_check_likeness, state, inbox.messages, is_valid, task))
             state = state._replace(validated_share=each(self._validate, state, inbox.messages, is_valid, task))
-        return call_by_branch(self.update, state, centre, inbox.messages, is_valid, task, is_used)
+        arguments = state, centre, inbox.messages, is_valid, task, is_used
+        return self.update(*arguments) if type(centre) is np.ndarray else call_by_branch(self.update, *arguments)
 
     def _validate(self, state: State, messages: Block, is_valid: Mask, task: Task) -> float:
         """Return the new ``validated_share`` of a classifier, which the first proposals decide."""
@@ -189,7 +190,7 @@ class AdaptiveGossip(Algorithm[State]):
         no finite evidence. Later a median may return the rank's own proposal, which then holds earlier messages.
         ``is_used`` marks the messages that the screen has not dropped, which by default are all valid ones.
         """
-        if not is_valid.any():
+        if not np.count_nonzero(is_valid):
             return state
         if not state.updates and np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal):
             return state
@@ -323,10 +324,11 @@ def _propose(state: State, centre: Vec, echo: Vec, task: Task) -> State:
     move = state.mode - centre - _compute_shrinkage(centre, state.mode, task.intercepts)
     # Shorter steps draw the honest proposals together, which leaves a false one less room inside the screen.
     step = move / (1 + state.updates / _TIME_SCALE)
-    proposal = (centre + step).astype(state.x.dtype, copy=False)
-    if not np.isfinite(proposal).all():
+    dtype = state.x.dtype
+    proposal = (centre + step).astype(dtype, copy=False)
+    if np.count_nonzero(np.isfinite(proposal)) < len(proposal):
         return state._replace(is_settled=False)
-    return state._replace(proposal=proposal, echo=(echo + step).astype(state.x.dtype), updates=state.updates + 1)
+    return state._replace(proposal=proposal, echo=(echo + step).astype(dtype, copy=False), updates=state.updates + 1)
 
 
 def _list_candidate_scales(state: State, centre: Vec, proposals: Mat) -> Mat:
@@ -351,10 +353,14 @@ def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat, is_sou
     A screen that mostly returns the rank's own proposal would otherwise let the rank fit its own rows again in every
     round. Only the centre's sources count: seen from dropped neighbours, the rank's whole cluster looks like the rank.
     """
-    sample = slice(None, None, ceil(len(centre) / _SAMPLED_PARAMETERS))
-    neighbour_median = apply_by_length(compute_median, select_entries(other_proposals[:, sample], is_source))
-    difference = proposal[sample] - neighbour_median
-    share = number((centre[sample] - neighbour_median) @ difference / (difference @ difference))
+    if len(centre) > _SAMPLED_PARAMETERS:
+        sample = slice(None, None, ceil(len(centre) / _SAMPLED_PARAMETERS))
+        centre = centre[sample]
+        proposal = proposal[sample]
+        other_proposals = other_proposals[:, sample]
+    neighbour_median = apply_by_length(compute_median, select_entries(other_proposals, is_source))
+    difference = proposal - neighbour_median
+    share = number((centre - neighbour_median).dot(difference) / difference.dot(difference))
     return either(share > 0, either(share < 1, share, 1.0), 0.0)
 
 
@@ -364,11 +370,12 @@ def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
     The amount is small unless the tasks have little in common. Without this shrinkage the centre would fit the noise of
     unrelated tasks, and drift in directions that no rows determine.
     """
-    slopes = slice(len(centre) - intercepts)
-    deviation = model[slopes] - centre[slopes]
-    shrinkage = np.zeros_like(centre, np.float64)
-    if spread := deviation @ deviation:
-        shrinkage[slopes] = centre[slopes] * (spread / (spread + SHARING_TASKS * centre[slopes] @ centre[slopes]))
+    slope_count = len(centre) - intercepts
+    slopes = centre[:slope_count]
+    deviation = model[:slope_count] - slopes
+    shrinkage = np.zeros(len(centre), like=centre)
+    if spread := deviation.dot(deviation):
+        shrinkage[:slope_count] = slopes * (spread / (spread + (SHARING_TASKS * slopes).dot(slopes)))
     return shrinkage
 
 

@@ -325,7 +325,7 @@ class EmpiricalBayes(Algorithm[State]):
 
     def _take_step(self, state: State, inbox: Inbox, mix: Mix, task: Likelihood, view: View) -> State:
         votes = _get_votes(state, inbox.messages)
-        is_bounded = inbox.valid
+        is_bounded = mix._find_valid(inbox)
         is_valid = is_bounded & mark_valid_votes(votes)
         mix.reject(is_bounded & ~is_valid)
         screen_trust = (mix.trust() * is_valid).astype(np.float64)
