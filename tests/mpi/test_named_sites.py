@@ -25,7 +25,9 @@ def test_processes_agree_with_the_simulator(data, attackers, order, shared_job, 
     command = ["run", "--topology", str(tmp_path / "ring.edges"), "--ranks", "6"]
     command += ["--algorithm", "laplacian", "--rounds", "5", "--byzantine", attackers, "--out"]
     on_mpi = shared_job(2, *command, str(tmp_path / "job"), "--data", f"file:{tmp_path / data}")
-    settings = ["--data", str(tmp_path / "sites"), *["--set", "rank_order=tasks"] * ("{rank}" in data)]
+    settings = ["--data", str(tmp_path / "sites")]
+    if "{rank}" in data:  # Such a path implies the minimum count.
+        settings = ["--data", f"{tmp_path / 'sites'},min_count=3", "--set", "rank_order=tasks"]
     for done in (on_mpi, dmtl(*command, str(tmp_path / "one"), *settings)):
         assert "; Birr sends negated messages\n" in done.stderr
     job, one = (read_run(tmp_path / name).ranks for name in ("job", "one"))

@@ -51,8 +51,8 @@ def _describe_totals(plan: Plan, find_summed_rows: Callable[[int], SummedRows | 
         )
     if site_count := sum(is_covered for *_, is_covered in reports):
         sentences.append(
-            f"a row with an extreme target is blurred at {site_count:,} of {len(reports):,} sites, which makes the "
-            "effects less precise."
+            f"a row with an extreme target is blurred at {site_count:,} of {len(reports):,} sites, which widens the "
+            "intervals, and for numbers overstates the residual SD."
         )
     return sentences
 

@@ -146,6 +146,8 @@ def _note_private_rows(plan: Plan, design: Design) -> dict[int, SummedRows]:
                 datasets.summary_notes[rank] = f"hides which rows have which target, since a summary would {reason}"
             elif count := np.count_nonzero(~rows.is_shared):
                 datasets.summary_notes[rank] = f"keeps {count} of its rows out of its summaries, lest they {reason}"
+            elif rows.covered_rows is not None:
+                datasets.summary_notes[rank] = f"blurs a row with an extreme target, since a summary would {reason}"
         elif datasets.can_disclose(rank, design.features):
             datasets.summary_notes[rank] = f"sends no summary, since a rare value or combination would {reason}"
     return summed_rows

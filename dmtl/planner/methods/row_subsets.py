@@ -232,8 +232,9 @@ def fit_pooled_models(plan: Plan, folds: Sequence[Subset], disclosing_ranks: Col
         topic = f"sums for the pooled model, step {next(steps)}"
         payloads = own_ranks.ask(topic, lambda rank: sums.tobytes() if rank == own_ranks.ranks[0] else b"", bytes)
         vectors: list[Vec] = [np.frombuffer(payload) for payload in payloads if len(payload) == sums.nbytes]
-        last_total = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * sums], axis=0)
-        return last_total
+        total: Vec = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * sums], axis=0)
+        last_total = total
+        return total
 
     tables = [[task.rows for task in map(fold.get_disclosed_task, sorted(disclosing_ranks)) if task] for fold in folds]
     # Another process may have sent anything.
