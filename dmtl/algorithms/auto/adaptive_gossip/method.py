@@ -190,7 +190,7 @@ class AdaptiveGossip(Algorithm[State]):
         no finite evidence. Later a median may return the rank's own proposal, which then holds earlier messages.
         ``is_used`` marks the messages that the screen has not dropped, which by default are all valid ones.
         """
-        if not np.count_nonzero(is_valid):
+        if not is_valid.any():
             return state
         if not state.updates and np.linalg.norm(centre - state.proposal) <= _ROUNDING * np.linalg.norm(state.proposal):
             return state
