@@ -114,6 +114,8 @@ class MpiBackend(Connected):
         self._have_all_begun = False
         self._has_left_neighbour = False
         """Whether this process has ended its last wait although a living neighbour had not finished."""
+        self._has_frozen_processes = False
+        """Whether this process has waited for the end of others in vain, and so ends the job."""
         self._save_time = inf
         """The monotonic time at which the state is saved without waiting for the vote."""
 
@@ -368,31 +370,54 @@ class MpiBackend(Connected):
 
     def exit(self, code: int) -> None:
         """Finalise MPI with all ranks, or exit at once if MPI_Finalize would wait for ranks that have gone."""
-        from dmtl.mpi.shutdown import FINALIZE_TIMEOUT, die_by_signal, exit_at_once, finalize
+        from dmtl.mpi.shutdown import announce_end, die_by_signal, exit_at_once, finalize
 
         if self.stops_alone:
             die_by_signal(self.signals.number)
         # For ``run_mpi.sh``: a fault-tolerant mpirun returns 0 if all ranks were killed, too.
         if (file := os.environ.get("DMTL_ALL_KILLED")) and (not code or hasattr(self, "notices")):
             Path(file).unlink(missing_ok=True)
-        is_awaited = is_fault_tolerant() and hasattr(self, "exchange") and not self.run.is_halted
-        if is_awaited and code in (0, TransportError.exit_code):
-            code = self._choose_exit_code(code)
+        if is_fault_tolerant() and hasattr(self, "exchange"):
+            if not self.run.is_halted and code in (0, TransportError.exit_code):
+                code = self._choose_exit_code(code)
+            if self.first:
+                announce_end(self.notices, self._has_frozen_processes)
+            elif not self._has_frozen_processes:
+                code = self._wait_for_summary() or code
         if not self.can_finalise:
             exit_at_once(code)
         elif self.first or not hasattr(self, "exchange"):
             finalize(code)
         else:
             # The first process still summarises the run, and the launcher would kill it if this one left.
-            limit = max(FINALIZE_TIMEOUT, self.plan.config.patience or inf)
-            warning = f"rank 0 has not ended within {limit:.0f} s of the others. For a slow summary, raise --patience."
+            limit, warning = self._limit_summary()
             finalize(code, limit, warning if self.comm.rank == 1 else "")
+
+    def _limit_summary(self) -> tuple[float, str]:
+        """Return the seconds that the first process may take for its summary, and the warning that follows them."""
+        from dmtl.mpi.shutdown import FINALIZE_TIMEOUT
+
+        limit = max(FINALIZE_TIMEOUT, self.plan.config.patience or inf)
+        return limit, f"rank 0 has not ended within {limit:.0f} s of the others. For a slow summary, raise --patience."
+
+    def _wait_for_summary(self) -> int:
+        """Wait for the first process of a fault-tolerant job, and return an exit code above 0 if any rank is frozen."""
+        from dmtl.mpi.notices import Status
+        from dmtl.mpi.shutdown import wait_for_summary
+
+        limit, warning = self._limit_summary()
+        if not wait_for_summary(self.notices, limit, self.plan.config.patience, self.exchange):
+            if watchdog.is_first_on_machine("frozen"):
+                self.run.notify(warning, warning=True, urgent=True)
+            return TransportError.exit_code
+        notice = self.notices.peer_notices.get(0)
+        return TransportError.exit_code if notice and notice.status == Status.ENDS_WITH_FROZEN_RANKS else 0
 
     def _choose_exit_code(self, code: int) -> int:
         """Wait for the ranks that an exit code above 0 would kill, and return the code of this fault-tolerant process.
 
-        The launcher kills all ranks at the first such code. So a process returns one only if all others have finished,
-        or to end a job whose remaining ranks are frozen.
+        For each such code the launcher kills one of the last ranks. So a process returns one only if all others have
+        finished, or to end a job whose remaining ranks are frozen.
         """
         from dmtl.mpi.shutdown import wait_for_finish, wait_for_stragglers
 
@@ -410,6 +435,7 @@ class MpiBackend(Connected):
             return 0
         if not frozen_processes:
             return code
+        self._has_frozen_processes = True
         names = join_first_items([*map(self._describe_process, sorted(frozen_processes))], 8)
         if watchdog.is_first_on_machine("frozen"):
             text = f"the job ends without {names}, from which no answer came for a further {patience:g} s."
@@ -442,6 +468,7 @@ class MpiBackend(Connected):
         is_attacker = isinstance(self.unit, Node) and find_protocol_attack(self.unit) is not None
         patience = 0.0 if is_attacker else self.plan.config.patience
         if is_fault_tolerant():
+            notices.answers_always = self.first and self._owns_job  # The others take its silence for a frozen summary.
             # A rank that has not begun yet would take this one's end for a death before round 0.
             have_begun = self._have_all_begun or (not self.plan.config.asynchronous and self.find_common_round(round))
             unconfirmed_ranks = () if have_begun else notices.other_ranks

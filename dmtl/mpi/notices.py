@@ -63,6 +63,10 @@ class Status(IntEnum):
     """The rank has given up an edge or the wait for a neighbour's last notice, so MPI cannot free everything."""
     FAILED = 4
     """The rank has left by an exception, inside a round."""
+    ENDS = 5
+    """The first process of a fault-tolerant job has written its summary, and exits."""
+    ENDS_WITH_FROZEN_RANKS = 6
+    """It exits although some living ranks have not finished, so the others must make the launcher end the job."""
 
 
 class Notice(NamedTuple):
@@ -113,6 +117,8 @@ class Notices:
         self._barrier_time = inf
         self._watches_world = is_fault_tolerant() and not MPI.COMM_WORLD.Is_revoked()
         """Whether a revoked world shows that a rank has ended the job. A program may have revoked it before."""
+        self.answers_always = False
+        """Whether this rank also repeats its status to those that have it. Two such ranks would answer for ever."""
         self.is_given_up: Callable[[int], bool] = lambda rank: False
         """Whether a rank's neighbours have waited for it in vain, so that ``wait`` gives it only a moment to answer."""
 
@@ -138,7 +144,7 @@ class Notices:
                 self._count_messages(rank, self._discard_strays(rank)[0])
         if self._answer_times:
             now = monotonic()
-            sent_notices = self._last_sent if self.own_notice.status else {}
+            sent_notices = self._last_sent if self.own_notice.status and not self.answers_always else {}
             due_ranks = [
                 rank for rank, answer_time in self._answer_times.items() if self.own_notice.status or answer_time <= now
             ]

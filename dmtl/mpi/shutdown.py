@@ -14,10 +14,11 @@ ranks send each other their status through ``notices``, and every wait has a tim
 * *The end with fault tolerance.* A process that leaves without MPI_Finalize looks like a dead one, and a message that
   it has sent may not be delivered any more. So a rank leaves once each of its neighbours has finished too, or is dead,
   or has been quiet for too long (``wait_for_finish``). Ranks further away matter only to the first process, which
-  reads their last events. Nobody calls MPI_Finalize, which might wait for a dead rank. The launcher waits for a frozen
-  process for ever, unless another one returns an exit code above 0. The first process does that after its summary, once
-  the remaining ranks have been silent for a further patience (``wait_for_stragglers``). If the first process is itself
-  frozen or dead, the neighbours of a frozen rank do it.
+  reads their last events. Nobody calls MPI_Finalize, which might wait for a dead rank. The launcher waits for frozen
+  processes for ever, unless as many others return an exit code above 0. So all processes stay until the first one has
+  written its summary (``wait_for_summary``). They return such a code if it has fallen silent, or if it reports that the
+  remaining ranks have been silent for a further patience (``wait_for_stragglers``). If the first process freezes or
+  dies before it has finished, the neighbours of a frozen rank do that.
 * *The end without fault tolerance.* The launcher takes a process that ends without MPI_Finalize for a failed one and
   kills the others. So all ranks meet in a barrier, and finalise together (``finish_together``). Only after a loss does
   each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
@@ -52,7 +53,7 @@ from dmtl.core.errors import RevokedError
 from dmtl.core.types import Exchange
 from dmtl.mpi import departure, stalls, watchdog
 from dmtl.mpi.abort import abort_job
-from dmtl.mpi.notices import Notices, Status
+from dmtl.mpi.notices import GRACE, Notices, Status
 from dmtl.runtime.links._clock import LONGEST_GAP, read_waiting_clock
 from dmtl.runtime.links.failures import is_fault_tolerant, list_failed_ranks
 from dmtl.runtime.signals import SIGNALS
@@ -204,6 +205,27 @@ def wait_for_stragglers(notices: Notices, patience: float, exchange: Exchange) -
         patience=patience or inf,
         progress=exchange.drain if exchange.lost else None,
     )
+
+
+def wait_for_summary(notices: Notices, limit: float, patience: float, exchange: Exchange) -> bool:
+    """Wait for the end of the first process, and return False if it has finished and then is silent for ``limit`` s."""
+    wait_for_finish(notices, [0], patience, exchange)
+    if 0 in notices.find_unfinished_ranks():
+        return True
+    return not notices.wait(
+        [0],
+        lambda rank: notices.peer_notices[rank].status >= Status.FAILED,
+        patience=limit * 4 / 3,  # Its last answer may be a quarter of this older than the start of its summary.
+        progress=exchange.drain if exchange.lost else None,
+    )
+
+
+def announce_end(notices: Notices, has_frozen_ranks: bool) -> None:
+    """Tell the other processes that the first one exits. MPI does not report an exit with a code above 0."""
+    status = Status.ENDS_WITH_FROZEN_RANKS if has_frozen_ranks else Status.ENDS
+    notices.answers_always = False
+    notices.publish_notice(notices.own_notice._replace(status=status), notices.other_ranks)
+    notices.wait(notices.other_ranks - notices.find_unfinished_ranks(), lambda rank: True, longest=GRACE)
 
 
 def finish_together(notices: Notices, neighbours: Iterable[int], patience: float, exchange: Exchange) -> bool:

@@ -16,6 +16,7 @@ RUN = ("run", "--data", "synthetic:rows=20,features=4", "--topology", "ring")
 PROGRAM = """
 import errno, signal, sys
 from dmtl.__main__ import main
+from dmtl.cli import _closing
 from dmtl.formats.host_files import HostFiles
 from dmtl.mpi.backend import MpiBackend
 from dmtl.mpi.launchers import detect_launcher
@@ -29,6 +30,7 @@ owner, name, calls_before = {
     "rounds": (RunFiles, "on_evaluation", 3),
     "finishing": (RunFiles, "finish", 0),
     "leaving": (MpiBackend, "leave", 0),
+    "summary": (_closing, "print_closing_lines", 0),
 }[phase]
 original, calls = getattr(owner, name), []
 
@@ -46,8 +48,14 @@ def fail(*arguments, **keywords):
             signal.raise_signal(signal.SIGSTOP if fault == "freezes" else signal.SIGKILL)
     return original(*arguments, **keywords)
 
-if detect_launcher().rank == int(rank):
+def exit_sooner(backend, code, exit=MpiBackend.exit):
+    sys.modules["dmtl.mpi.shutdown"].FINALIZE_TIMEOUT = 1
+    exit(backend, code)
+
+if str(detect_launcher().rank) in rank.split("+"):
     setattr(owner, name, fail)
+if phase == "summary":
+    MpiBackend.exit = exit_sooner
 main()
 """
 USUAL = [("rounds", "freezes", 2, True), ("finishing", "freezes", 0, True), ("finishing", "full", 2, True)]
@@ -57,6 +65,12 @@ CASES = [
         ("planning", "opening", "rounds", "finishing", "leaving"), ("freezes", "raises", "full"), (0, 2), (True, False)
     )
     if case[:2] != ("leaving", "full")  # Nothing is written then.
+]
+CASES += [
+    pytest.param("summary", "freezes", 0, True),
+    pytest.param("summary", "freezes", 0, False, marks=pytest.mark.release),
+    pytest.param("summary", "raises", 0, True, marks=pytest.mark.release),
+    pytest.param("summary", "raises", 0, False, marks=pytest.mark.release),
 ]
 
 
@@ -71,6 +85,15 @@ def test_the_job_ends_and_fails(phase, fault, rank, is_tolerant, mpirun, request
     if is_tolerant and fault == "freezes" and phase in ("rounds", "finishing", "leaving"):
         assert all(events(tmp_path / "out", other)[-1]["event"] == "end" for other in {0, 1, 2, 3} - {rank})
         assert f"the job ends without rank {rank}" in printed
+    assert printed.count("rank 0 has not ended") == ((phase, fault) == ("summary", "freezes")) or not is_tolerant
+
+
+def test_the_job_ends_if_two_ranks_freeze(mpirun, ulfm, tmp_path):
+    options = ("--algorithm", "diffusion", "--rounds", "8", "--patience", "3", "--out", str(tmp_path))
+    job = mpirun(4, "-c", PROGRAM, "rounds", "freezes", "1+2", *RUN, *options, wait=False, launcher=ulfm)
+    printed = job.communicate(timeout=TIMEOUT)[1]
+    assert job.returncode, printed
+    assert "the job ends without rank 1, rank 2" in printed
 
 
 def test_a_plain_job_that_lost_a_rank_resumes_to_the_undisturbed_models(mpirun, tmp_path):
