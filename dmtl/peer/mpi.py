@@ -149,6 +149,10 @@ class MpiPeerBackend:
             self._loop.on_log = self._write_late_metrics
             if not runner.round:
                 self._warn_if_alone()
+            if self.rank == 0:
+                from dmtl.peer.closing import log_closing_lines  # Other ranks need not load it.
+
+                log_closing_lines(runner.plan, self.folder)
 
     def _write_late_metrics(self) -> None:
         """Add the metrics of the final model to the closed log, or warn if that is no longer possible."""

@@ -120,6 +120,8 @@ class _Network:
         self.nodes: Sequence[Node] = ()
         self.states: list[NodeState] = []
         self._loops: Sequence[Loop] = ()
+        self._folder = ""
+        """The stated run folder. A resumed loop logs in a subfolder of it."""
         self.allgather_buffers: dict[int, dict[int, Any]] = defaultdict(dict)
         """The value that each rank has contributed, by the index of the collective call and then by rank."""
 
@@ -136,11 +138,15 @@ class _Network:
     def _finish_run(self) -> None:
         """Write the ranks' last metrics, and finish and close the runner, if one is open."""
         if self.runner:
+            from dmtl.peer.closing import log_closing_lines
+
             self.runner.states = self.states
             for state in self.states:  # Write the metrics logged since the last exchange.
                 self.record(state)
             self.runner.finish()
             self.exit_stack.close()
+            files = self.runner.files
+            log_closing_lines(self.runner.plan, files and (self._folder or files.folder))
 
     def open(self) -> None:
         """Plan the run and open its runner, unless another rank has done so since the ranks joined.
@@ -159,6 +165,7 @@ class _Network:
         self._finish_run()
         self._loops = [loops[thread.rank] for thread in self.threads]
         settings = self.threads[0].settings
+        self._folder = self.threads[0].folder
         for thread in self.threads:
             if thread.settings != settings:
                 raise ConfigError(f"ranks 0 and {thread.rank} join with different settings. Give all the same.")

@@ -57,6 +57,7 @@ _PROGRESS = re.compile(
     r"^dmtl: (round \d+( of \d+)?, loss .+|this run goes on .*|.* has stayed within .*|.* \(\d+ s\))\n", re.MULTILINE
 )
 """lines that a log gets every few seconds, and a terminal never"""
+_FOLDER_TIME = re.compile(r"-\d{8}-\d{6}-\d{6}")
 _TIME = re.compile(r" ?(s|ms|seconds|minutes)\b")
 
 
@@ -126,7 +127,7 @@ def pictures(page: str, folder: Path) -> dict[str, Path]:
 
 def differences(shown: str, printed: str) -> list[str]:
     """Lines of a page that are not what was printed, but for rounding errors and times."""
-    ours, theirs = (_without_seconds(text.splitlines()) for text in (shown, printed))
+    ours, theirs = (_without_seconds(_FOLDER_TIME.sub("", text).splitlines()) for text in (shown, printed))
     unequal = [f"{a}\n{b}" for a, b in zip(ours, theirs, strict=False) if not _same(a, b)]
     return unequal + [f"{len(ours)} lines, and {len(theirs)} printed"] * (len(ours) != len(theirs))
 
