@@ -125,6 +125,15 @@ def write_sites():
     Path("sites.csv").write_text("".join(["site,age,dose\n", *lines]))
 
 
+def test_a_flagged_task_whose_name_is_a_number_is_called_by_its_rank(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_sites()
+    Path("sites.csv").write_text(Path("sites.csv").read_text().replace("\ns", "\n1"))
+    done = dmtl("run", "--data", "sites.csv,task=site,target=dose", "--algorithm", "auto", "--out", "run")
+    assert "warning: rank 7 (task '17') does not fit the others" in done.stderr
+    assert "rank 7 (task '17') does not fit the others" in dmtl("report", "run").stdout
+
+
 def test_a_site_in_other_units_is_named_by_a_quiet_run_and_by_its_report(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_sites()

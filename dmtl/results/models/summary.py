@@ -7,7 +7,7 @@ class ``Score`` and the fields that hold it, which are errors on held-out rows.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import accumulate
 from typing import Any
 
@@ -290,15 +290,29 @@ def describe_overdispersion(summary: FitSummary | None) -> list[str]:
     ]
 
 
-def describe_cut_off(tasks: Sequence[TaskSummary]) -> list[str]:
+def name_tasks(names: Sequence[str], ranks_by_task: Mapping[str, int]) -> str:
+    """Return "task 'west'" or "tasks 'west', 'east'", with at most six names.
+
+    Tasks whose names are numbers are called by their ranks if these are known, as in "rank 5 (task '6')".
+    """
+    noun = "task"
+    items = [*map(repr, names)]
+    if any(name.isdecimal() for name in names) and all(name in ranks_by_task for name in names):
+        noun = "rank"
+        ranks = [str(ranks_by_task[name]) for name in names]
+        items = [rank if rank == name else f"{rank} (task {name!r})" for rank, name in zip(ranks, names, strict=True)]
+    return f"{noun} {items[0]}" if len(items) == 1 else f"{noun}s {join_first_items(items, 6)}"
+
+
+def describe_cut_off(tasks: Sequence[TaskSummary], ranks_by_task: Mapping[str, int] | None = None) -> list[str]:
     """Return sentences on the honest tasks whose statistics never reached the largest group, or that lack others'."""
-    names = [repr(task.name) for task in tasks if task.cut_off]
-    subject = f"task {names[0]} was" if len(names) == 1 else f"tasks {join_first_items(names, 6)} were"
-    sentence = f"{subject} cut off from the largest group, on which the population figures rest."
-    sentences = [sentence] if names else []
-    if names := [repr(task.name) for task in tasks if task.lacks_summaries]:
+    sentences = []
+    if names := [task.name for task in tasks if task.cut_off]:
+        subject = f"{name_tasks(names, ranks_by_task or {})} {'was' if len(names) == 1 else 'were'}"
+        sentences.append(f"{subject} cut off from the largest group, on which the population figures rest.")
+    if names := [task.name for task in tasks if task.lacks_summaries]:
         sentences.append(
-            f"some summaries are missing from the models of at least these tasks: {join_first_items(names, 6)}. "
+            f"some summaries are missing from the models of at least {name_tasks(names, ranks_by_task or {})}. "
             "Run again with more rounds, time or patience."
         )
     return [*map(escape_controls, sentences)]

@@ -130,6 +130,12 @@ def list_site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
     return describe_sites(sites, byzantine_ranks)
 
 
+def read_ranks_by_task(folder: Path) -> dict[str, int]:
+    """Return the rank of each task whose events are in a folder, by the name of the task."""
+    events_by_rank = {rank: _read_since_last_start(log) for rank, log in read_rank_logs(folder).items()}
+    return {events[0].get("label", ""): rank for rank, events in events_by_rank.items() if events}
+
+
 def has_died(folder: Path, rank: int) -> bool:
     """Return whether a neighbour has seen a rank die. One that merely did not finish may be running or cut off."""
     return (folder / f".rank-{rank:04d}.died").exists()
