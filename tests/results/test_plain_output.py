@@ -43,9 +43,10 @@ def test_a_run_has_one_numbering_and_leaves_the_options_that_nobody_gave_to_its_
         assert text in details
 
 
-def test_a_user_who_asks_for_the_automatic_screen_is_told_its_settings_and_its_last_step(tmp_path):
+def test_a_user_who_asks_for_the_automatic_screen_is_told_its_name_and_its_last_step(tmp_path):
     printed = run(f"{SCHOOLS} --screen auto", tmp_path)
-    assert "its screen is anchored-median:tie=0.0\n" in printed
+    assert "its screen is anchored-median\n" in printed
+    assert "anchored-median:tie=0.0" in dmtl("report", str(tmp_path), "--all").stdout
     assert "--no-personalise" in printed
 
 

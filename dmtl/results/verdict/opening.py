@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from dmtl.inputs.kinds import get_brief, get_choice_reason
 from dmtl.inputs.text import escape_controls
-from dmtl.planner.defence.safeguard import BUILT_IN, describe_defence, name_defence
+from dmtl.planner.defence.safeguard import BUILT_IN, name_defence
 from dmtl.planner.plan import Plan
 from dmtl.results.scores.defence_table import UNSCREENED, name_ranks
 from dmtl.settings.families import format_method_name
@@ -63,7 +63,7 @@ def describe_method(plan: Plan) -> str:
     method = f"the method is {format_method_name(plan.config.algorithm)}"
     if reason := next(filter(None, map(get_choice_reason, plan.notes)), ""):
         method += f", because {reason}"
-    screen = describe_defence(plan) if _has_asked_for_auto_screen(plan) else name_defence(plan)
+    screen = name_defence(plan)
     if screen in UNSCREENED:
         return f"{method}; it has no screen"
     if screen == BUILT_IN:
@@ -89,8 +89,3 @@ def list_notes(plan: Plan) -> list[str]:
 def _has_chosen_screen(plan: Plan) -> bool:
     """Return whether dmtl has asked for ``--screen auto`` itself, in a decision that the choice has then revised."""
     return any(decision.setting == "screen" and decision.revised for decision in plan.decisions)
-
-
-def _has_asked_for_auto_screen(plan: Plan) -> bool:
-    """Return whether the user has given ``--screen auto`` to this start of the run."""
-    return (plan.request or plan.config).screen[-1] == {"name": "auto"} and not _has_chosen_screen(plan)
