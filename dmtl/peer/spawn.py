@@ -146,7 +146,7 @@ class _Network:
             self.runner.finish()
             self.exit_stack.close()
             files = self.runner.files
-            log_closing_lines(self.runner.plan, files and (self._folder or files.folder))
+            log_closing_lines(self.runner.plan, (self._folder or files.folder) if files else None)
 
     def open(self) -> None:
         """Plan the run and open its runner, unless another rank has done so since the ranks joined.
