@@ -3,8 +3,14 @@
 import numpy as np
 import pytest
 from scipy.sparse import csr_array
+from scipy.stats import multivariate_normal
 
-from dmtl.stats.linear.posterior import compute_posteriors
+from dmtl.stats.linear.posterior import (
+    compute_log_evidence,
+    compute_log_evidence_at,
+    compute_posteriors,
+    condition_directions,
+)
 from dmtl.stats.linear.ridge_prior import choose_ridges
 from dmtl.stats.linear.spectrum import CentredRows, Spectrum, centre_moments
 
@@ -56,6 +62,27 @@ def test_means_and_evidence_are_those_of_the_dense_formulas(shape, has_intercept
         (grid.log_determinants, np.linalg.slogdet(covariances).logabsdet),
     ]:
         np.testing.assert_allclose(actual, expected, rtol=1e-8, atol=1e-8)
+
+
+def test_a_prior_with_further_directions_has_the_evidence_of_its_normal_density():
+    rng = np.random.default_rng(0)
+    z, y, mean, basis = rng.normal(size=(9, 5)), rng.normal(size=9), rng.normal(size=5), rng.normal(size=(2, 5))
+    values, axes = np.linalg.eigh(z.T @ z)
+    z = z @ axes
+    grid = compute_posteriors(values, y @ z, VARIANCES, mean)
+    information = (basis * values * grid.prior_shares[:, None]) @ basis.T
+    gradients = ((y @ z - values * mean) * grid.prior_shares) @ basis.T
+    directions = condition_directions(information, gradients, np.array([0.3, 2.0]))
+    log_determinants = grid.log_determinants + directions.log_determinants
+    squares = y @ y + grid.square_changes + directions.square_changes
+
+    kernels = [np.eye(9) + z @ (variance * np.eye(5) + basis.T * [0.3, 2.0] @ basis) @ z.T for variance in VARIANCES]
+    noises = np.geomspace(1e-3, 1e5, 200)[:, None]
+    densities = np.array([[multivariate_normal.logpdf(y, z @ mean, noise * k) for k in kernels] for (noise,) in noises])
+    np.testing.assert_allclose(
+        compute_log_evidence_at(log_determinants, squares, 9, noises), densities + 4.5 * np.log(2 * np.pi)
+    )
+    assert np.ptp(compute_log_evidence(log_determinants, squares, 9) - np.logaddexp.reduce(densities)) < 1e-6
 
 
 def test_the_ridge_of_a_task_has_the_same_bits_in_any_batch():

@@ -12,7 +12,7 @@ import numpy as np
 
 from dmtl.core.arrays import Mat, Vec
 from dmtl.stats.linear.numerics import normalise_log_weights
-from dmtl.stats.linear.posterior import compute_posteriors
+from dmtl.stats.linear.posterior import compute_log_evidence, compute_posteriors
 from dmtl.stats.linear.spectrum import Spectrum
 
 SIGNAL_RATIOS = np.geomspace(1e-4, 1e10, 14 * 16 + 1)
@@ -42,7 +42,7 @@ def choose_ridges(spectrum: Spectrum, totals: Any, spreads: Vec, dof: Any) -> tu
     """
     grid = compute_posteriors(spectrum.values, spectrum.products, SIGNAL_RATIOS / spreads[:, None])
     misfits = np.maximum((spectrum.unexplained + grid.squares.T) / np.where(totals, totals, 1.0), 1e-300)
-    log_evidence = np.ascontiguousarray(((grid.log_determinants.T + dof * np.log(misfits)) * (totals > 0)).T / -2)
+    log_evidence = np.ascontiguousarray((compute_log_evidence(grid.log_determinants.T, misfits, dof) * (totals > 0)).T)
     ratios, total_evidence = choose_signal_ratios(log_evidence)
     variances = (ratios / spreads).reshape(*spectrum.values.shape[:-1], 1)
     slopes = spectrum.to_slopes(compute_posteriors(spectrum.values, spectrum.products, variances).means)

@@ -16,6 +16,7 @@ import numpy as np
 
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.stats.linear.numerics import normalise_log_weights
+from dmtl.stats.linear.posterior import PosteriorGrid, compute_log_evidence_at, compute_posteriors
 from dmtl.stats.mixed.alone import Alone
 from dmtl.stats.mixed.fit import Prior
 from dmtl.stats.mixed.limits import ENOUGH_ROWS
@@ -51,11 +52,11 @@ def fit_cooperative_candidate(tasks: Tasks, priors: Sequence[Prior], design: Des
     log_priors = (log_priors + np.log(first_prior.width_shares[is_possible])[:, None]).ravel()
     noises = np.tile(noises, len(widths))
     widths = widths.ravel()
-    variances = eigenvalues[:, :, None] * widths + noises
+    grid, squares = _condition(tasks, eigenvalues, residuals, widths / noises)
     shares, log_evidence = normalise_log_weights(
-        _compute_log_densities(tasks, residuals, variances, noises) + log_priors
+        compute_log_evidence_at(grid.log_determinants, squares, tasks.rows[:, None], noises) + log_priors
     )
-    gains = ((shares * widths)[:, None, :] / variances).sum(axis=2)
+    gains = ((shares * widths / noises)[:, :, None] * grid.prior_shares).sum(axis=1)
     duals = np.vecdot(tasks.x.mT, np.vecdot(eigenvectors, (gains * residuals)[:, None, :])[:, None, :])
     mean_widths = np.exp((shares * np.log(widths)).sum(axis=1))
     mean_noises = np.exp((shares * np.log(noises)).sum(axis=1))
@@ -68,13 +69,12 @@ def fit_alone_candidate(tasks: Tasks, alone: Alone, typical_noise: float, design
     means, roots = alone.compute_prior(design)
     loadings = tasks.x @ roots
     eigenvalues, _, residuals = _rotate_residuals(tasks, means, loadings @ loadings.mT)
-    squares = (residuals**2 / (1 + eigenvalues)).sum(axis=1) + tasks.residuals
+    grid, grid_squares = _condition(tasks, eigenvalues, residuals, np.ones(1))
+    squares = grid_squares[:, 0]
     # A few rows can lie on a line by chance.
     best_noises = np.maximum(squares / tasks.rows, typical_noise * np.where(tasks.rows >= ENOUGH_ROWS, 1e-30, 0.1))
     trial_noises = best_noises[:, None] * np.exp(ALONE_NOISE_STEPS)
-    log_densities = _compute_log_densities(
-        tasks, residuals, (1 + eigenvalues)[:, :, None] * trial_noises[:, None, :], trial_noises
-    )
+    log_densities = compute_log_evidence_at(grid.log_determinants, grid_squares, tasks.rows[:, None], trial_noises)
     log_evidence = normalise_log_weights(log_densities)[1] - np.log(len(ALONE_NOISE_STEPS)) + alone.log_gain
     noises = np.maximum(squares / np.maximum(tasks.rows - 1, 1), best_noises)
     return Candidate(log_evidence, alone.model, noises[:, None, None] * (roots @ roots.mT), noises)
@@ -105,9 +105,7 @@ def _list_noises(prior: Prior, design: Design) -> tuple[Vec, Vec]:
     return prior.noise * np.exp(NOISE_STEPS), np.log(probabilities)
 
 
-def _compute_log_densities(tasks: Tasks, residuals: Mat, variances: Block, noises: Mat) -> Mat:
-    """Return the log-density (n, g) of all rows, for independent ``residuals`` (n, r) with ``variances`` (n, r, g)."""
-    remainder_terms = (tasks.rows - tasks.ranks)[:, None] * np.log(noises) + tasks.residuals[:, None] / noises
-    pseudo_row_terms = (np.log(variances) + (residuals**2)[:, :, None] / variances).sum(axis=1)
-    log_densities: Mat = -(pseudo_row_terms + remainder_terms) / 2
-    return log_densities
+def _condition(tasks: Tasks, eigenvalues: Mat, residuals: Mat, factors: Vec) -> tuple[PosteriorGrid, Mat]:
+    """Return the posteriors and the sums of squares (n, g), for g ``factors`` of the covariances over the noise."""
+    grid = compute_posteriors(eigenvalues, np.sqrt(eigenvalues) * residuals, factors)
+    return grid, np.vecdot(np.square(residuals)[:, None], grid.prior_shares) + tasks.residuals[:, None]

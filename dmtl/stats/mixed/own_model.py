@@ -13,6 +13,7 @@ import numpy as np
 
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.stats.linear.posterior import compute_log_evidence, compute_posteriors, condition_directions
 from dmtl.stats.mixed.alone import Alone
 from dmtl.stats.mixed.counts import compute_loss_offsets
 from dmtl.stats.mixed.likelihoods import (
@@ -176,13 +177,17 @@ def _find_mode_at_best_width(rows: Observations, prior: Prior, design: Design) -
     eigenvalues, eigenvectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
     gradient = quadratic.linear - quadratic.curvature @ mean
     gradients, couplings = np.array([gradient, quadratic.curvature[-1]]) @ root @ eigenvectors
-    stretches = 1 + WIDTHS[:, None] * np.maximum(eigenvalues, 0.0)
-    gains = WIDTHS[:, None] / stretches
+    grid = compute_posteriors(np.maximum(eigenvalues, 0.0), gradients, WIDTHS)
+    gains = grid.variances * grid.prior_shares
     # The rows of the grid are the widths of the intercept, which fits the residual of the rest of the model.
-    level_variances = WIDTHS[:, None] * level_covariance[-1, -1]
-    level_stretches = 1 + level_variances * np.maximum(quadratic.curvature[-1, -1] - gains @ couplings**2, 0.0)
-    log_evidence = level_variances * (gradient[-1] - gains @ (couplings * gradients)) ** 2 / level_stretches
-    log_evidence = (log_evidence - np.log(level_stretches) + gains @ gradients**2 - np.log(stretches).sum(axis=1)) / 2
+    levels = condition_directions(
+        np.maximum(quadratic.curvature[-1, -1] - gains @ couplings**2, 0.0)[:, None, None],
+        (gradient[-1] - gains @ (couplings * gradients))[:, None],
+        WIDTHS[:, None, None] * level_covariance[-1, -1],
+    )
+    log_evidence = compute_log_evidence(
+        grid.log_determinants + levels.log_determinants, grid.square_changes + levels.square_changes
+    )
     log_shares = np.log(prior.width_shares)
     log_evidence += mode.log_evidence - log_evidence[WIDTHS == 1, WIDTHS == 1] + log_shares + log_shares[:, None]
     total_evidence = float(np.logaddexp.reduce(log_evidence.ravel()))
@@ -229,4 +234,5 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec | None
         if gain < MIN_NEWTON_GAIN and start is None:
             break
         start = None
-    return _Mode(-objective_value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance, dual)
+    log_evidence = compute_log_evidence(np.linalg.slogdet(system).logabsdet, 2 * objective_value)
+    return _Mode(float(log_evidence), mean + covariance @ dual, covariance, dual)

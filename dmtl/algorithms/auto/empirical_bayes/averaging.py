@@ -25,6 +25,7 @@ from dmtl.algorithms.auto.empirical_bayes.candidates import Family, Support, mak
 from dmtl.algorithms.auto.empirical_bayes.numbers import ROUNDING
 from dmtl.algorithms.auto.empirical_bayes.rows import Rows
 from dmtl.core.types import Block, Mat, Vec
+from dmtl.stats.linear.posterior import compute_posteriors
 from dmtl.stats.linear.spectrum import CHANCE_FACTOR
 
 SPREADS = np.geomspace(0.003, 3e4, 13)
@@ -111,10 +112,10 @@ class _Table:
         """Factorise the priors of a ``family``, and append them to the table."""
         rows = self.rows
         n, c = rows.y.shape
-        eigenvalues = family.values
         basis = family.basis
-        explained_shares = 1 - 1 / (1 + SPREADS[:, None] * eigenvalues)
-        log_determinant = c / self.redundancy * np.log1p(SPREADS[:, None] * eigenvalues).sum(axis=1)[:, None, None]
+        grid = compute_posteriors(family.values, np.zeros_like(family.values), SPREADS)
+        explained_shares = 1 - grid.prior_shares
+        log_determinant = c / self.redundancy * grid.log_determinants[:, None, None]
         models = family.models.transpose(1, 0, 2).reshape(len(family.columns), -1)
         scores: Block = rows.predict(models, family.columns).reshape(n, -1, c).transpose(0, 2, 1)
         residual_scores = scores.reshape(n, -1) - basis @ (

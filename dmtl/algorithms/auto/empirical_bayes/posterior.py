@@ -16,6 +16,7 @@ from dmtl.algorithms.auto.empirical_bayes.votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
+from dmtl.stats.linear.posterior import compute_log_evidence, compute_posteriors, condition_directions
 from dmtl.stats.mixed.screen import TINY
 
 GRID_STEP = 1.5
@@ -76,29 +77,22 @@ class _PosteriorGrid(NamedTuple):
 
 
 def _solve_grid(spectrum: Spectrum, priors: _PriorGrid, task: Likelihood, typical_noise_var: float) -> _PosteriorGrid:
-    """Return the posterior under each prior, by Woodbury's identity."""
-    eigenvalues = spectrum.values
+    """Return the posterior under each prior."""
     basis = priors.basis
-    factors = priors.factors[:, None]
     offset = priors.mean - spectrum.to_eigenbasis(spectrum.at)
-    shrinkage = 1 / (1 + factors * eigenvalues)
-    descent = -(spectrum.slope + eigenvalues * offset) * shrinkage
-    # The sum of squares is expanded around the task's own model, where no large terms cancel.
-    squares = 2 * spectrum.misfit + np.vecdot(
-        (eigenvalues * offset + 2 * spectrum.slope) * offset - factors * spectrum.slope**2, shrinkage
-    )
-    weighted_basis = basis * (eigenvalues * shrinkage)[:, None]
-    projections = (descent @ basis.T)[:, None]
-    system = np.eye(len(basis)) + priors.variances[..., None] * (weighted_basis @ basis.T)[:, None]
-    coefficients = np.linalg.solve(system, (priors.variances * projections)[..., None])[..., 0]
-    squares = squares[:, None] - (coefficients * projections).sum(axis=2)
-    log_determinant = np.linalg.slogdet(system).logabsdet - np.log(shrinkage).sum(axis=1, keepdims=True)
-    mean_parts = coefficients, shrinkage, factors * descent
+    grid = compute_posteriors(spectrum.values, -spectrum.slope, priors.factors, offset)
+    shrinkage = grid.prior_shares
+    descent = -(spectrum.slope + spectrum.values * offset) * shrinkage
+    information = (basis * (spectrum.values * shrinkage)[:, None]) @ basis.T
+    directions = condition_directions(information[:, None], (descent @ basis.T)[:, None], priors.variances)
+    squares = (2 * spectrum.misfit + grid.square_changes)[:, None] + directions.square_changes
+    log_determinants = grid.log_determinants[:, None] + directions.log_determinants
+    mean_parts = directions.coefficients, shrinkage, grid.variances * descent
     if not task.has_noise:
-        return _PosteriorGrid(-(log_determinant + squares) / 2, np.ones_like(squares), *mean_parts)
+        return _PosteriorGrid(compute_log_evidence(log_determinants, squares), np.ones_like(squares), *mean_parts)
     row_count = task.training_rows + NOISE_ROWS
     noise_var = (np.maximum(squares, 0) + NOISE_ROWS * typical_noise_var) / row_count + TINY
-    return _PosteriorGrid(-(log_determinant + row_count * np.log(noise_var)) / 2, noise_var, *mean_parts)
+    return _PosteriorGrid(compute_log_evidence(log_determinants, noise_var, row_count), noise_var, *mean_parts)
 
 
 def average_posteriors(

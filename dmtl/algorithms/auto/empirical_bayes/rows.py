@@ -18,6 +18,7 @@ from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse, to_csr
 from dmtl.stats.linear.classifier import fit_classifiers
+from dmtl.stats.linear.posterior import compute_log_evidence_at
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 
 RELATIVE_RIDGE = 0.15
@@ -97,7 +98,7 @@ class Rows(NamedTuple):
         """Return the noise variances for these sums of squared residuals, and the log likelihoods with them."""
         count = self.dof * self.y.shape[1]
         variances = np.maximum(residual_squares / count, self.least_noise_var)
-        return variances, -(count * np.log(variances) + residual_squares / variances) / 2
+        return variances, compute_log_evidence_at(0.0, residual_squares, count, variances)
 
     def predict(self, slopes: Mat, columns: NDArray[np.intp] | None = None) -> Mat:
         """Return the weighted and centred scores (n, r) of ``slopes`` (p, r), or of slopes (k, r) on k ``columns``."""
