@@ -54,8 +54,6 @@ _ALONE_VARIANCES = np.geomspace(0.1, 300, 6)
 """The prior variances among which a classification task chooses its ridge when it learns alone."""
 _MAX_EVIDENCE_DROP = 6.0
 """No larger one is tried once the log evidence has fallen this far below its maximum."""
-_EVIDENCE_TOLERANCE = 0.02
-"""The tolerance of the search for a ridge of which only the evidence is needed."""
 _LARGEST_CLASS_VARIANCE = 1000.0
 _STRETCH_VARIANCE = 0.03
 """The prior variance of the factor, near 1, by which a classification task multiplies the centre's slopes."""
@@ -67,8 +65,9 @@ _ABSORBED_MARGIN = 2.5
 _SETTLED_SCORES = 0.005
 """The root mean square change of the rows' scores, from one mode to the next, below which the mode has settled."""
 _COST_TOLERANCE = 0.1
-"""The decrease of a negative log posterior below which a round's search takes no further step."""
-_MAX_STEPS = 10
+"""The decrease of a negative log posterior below which a search takes no further step."""
+_MAX_STEPS = 5
+"""The most steps of a round's search. The next round goes on from its result."""
 
 
 class Conditioned(NamedTuple):
@@ -250,7 +249,7 @@ class _OfClasses(OwnPosterior):
         for index, variance in enumerate(_ALONE_VARIANCES):
             deviations = self._list_deviations(variance, LEVEL_VAR)
             (point,), (log_evidence[index],), _, fit = rows.condition(
-                point, fit, deviations, np.ones(1), _EVIDENCE_TOLERANCE
+                point, fit, deviations, np.ones(1), _COST_TOLERANCE
             )
             if log_evidence[index] < log_evidence.max() - _MAX_EVIDENCE_DROP:
                 break

@@ -37,6 +37,7 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Block, Mask, Mat, Vec, View
+from dmtl.stats.linear.task_posterior import TaskRows
 from dmtl.stats.mixed.screen import TINY
 
 INTERCEPT_RISK_SHARE = 0.5
@@ -79,15 +80,18 @@ class Judge:
     contributions of the rank's rows to its own earlier records.
     """
 
-    def __init__(self, task: Likelihood, local_model: Vec, shares_rows: bool = False) -> None:
+    def __init__(
+        self, task: Likelihood, local_model: Vec, shares_rows: bool = False, sums: TaskRows | None = None
+    ) -> None:
         """Reduce the task's rows to a least-squares problem.
 
         If ``shares_rows`` is true, the other tasks are further targets of the same rows, and may have the same noise.
+        ``sums`` are those of the task's posterior, if it has one.
         """
         self._shares_rows = shares_rows
         self._task = task
         self._local_model = local_model
-        self.rows: Rows = build_least_squares_rows(task, local_model)
+        self.rows: Rows = build_least_squares_rows(task, local_model, sums)
         self._shape = len(self.rows.power), self.rows.y.shape[1]
 
     @cached_property

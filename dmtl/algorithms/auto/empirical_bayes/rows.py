@@ -19,6 +19,7 @@ from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse, to_csr
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.linear.posterior import compute_log_evidence_at
+from dmtl.stats.linear.task_posterior import TaskRows
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 
 RELATIVE_RIDGE = 0.15
@@ -252,8 +253,11 @@ def _solve_shifted_systems(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec
     )
 
 
-def build_least_squares_rows(task: Likelihood, local_model: Vec) -> Rows:
-    """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,)."""
+def build_least_squares_rows(task: Likelihood, local_model: Vec, sums: TaskRows | None = None) -> Rows:
+    """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,).
+
+    Other tasks take the products of their rows from the ``sums`` that their stages share, if these are given.
+    """
     observations = task._get_observations(keeps_sparse=True)
     assert observations is not None
     has_intercept = bool(task.intercepts)
@@ -294,7 +298,10 @@ def build_least_squares_rows(task: Likelihood, local_model: Vec) -> Rows:
         return Rows(x, Centring(weight_roots, weight_shares), y, 0.0, *common_fields)
     lengths = np.sqrt(squares)
     inverse_lengths = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
-    products = compute_weighted_gram(x, weights) - weights.sum() * np.outer(offset, offset)
+    if sums is None or observations.family == "poisson":
+        products = compute_weighted_gram(x, weights) - weights.sum() * np.outer(offset, offset)
+    else:
+        products = sums.centred.gram * (weights.sum() / sums.weights.sum())
     eigenvalues, eigenvectors = np.linalg.eigh(products * np.outer(inverse_lengths, inverse_lengths))
     is_kept = eigenvalues > ROUNDING * len(eigenvalues)
     axes = eigenvectors.T[is_kept]
