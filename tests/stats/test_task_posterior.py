@@ -10,7 +10,7 @@ from scipy.sparse import csr_array
 import dmtl
 from dmtl.algorithms._alone import LocalFit, fit_alone
 from dmtl.algorithms.auto.adaptive_gossip.posteriors import make_posterior
-from dmtl.algorithms.wrappers._personalised.nearest_step import find_echoes
+from dmtl.algorithms.wrappers._personalised.nearest_step import estimate_cluster_share, examine_neighbours, find_echoes
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core.likelihood import LEVEL_VAR
 from dmtl.data import Dataset
@@ -133,6 +133,17 @@ def test_models_that_all_separate_the_rows_are_no_echoes():
     slopes = own_rows.posterior.get_slopes(own_rows.local.model)
     separating, weak = (np.array(factors)[:, None, None] * slopes for factors in ([1, 1, 1, 2], [0.05, 0.05, 0.05, 1]))
     assert find_echoes(own_rows, separating, weak).tolist() == [[False] * 4, [False, False, False, True]]
+
+
+@pytest.mark.parametrize(("rare_rows", "expected_share"), [(20, 0.0), (2, 1 / 3)])
+def test_among_equal_neighbours_only_a_task_with_rare_classes_blends_in_the_step_by_groups(rare_rows, expected_share):
+    y = np.repeat([0, 1, 2], [20, rare_rows, rare_rows])
+    x = np.random.default_rng(0).normal(np.eye(3, 5)[y])
+    task = Softmax().build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], classes=3))
+    own_rows = OwnRows(task, *fit_alone([task]))
+    models = np.tile(np.eye(6, 3).ravel(), (4, 1)) * np.linspace(0.99, 1.01, 4)[:, None]
+    share = estimate_cluster_share(own_rows, examine_neighbours(own_rows, models, models, 5))
+    assert share == pytest.approx(expected_share, abs=0.01)
 
 
 def test_climbing_the_grid_finds_the_posterior_of_the_whole_grid(monkeypatch):

@@ -36,6 +36,8 @@ _MANY_PRODUCTS = 2**17
 """With more rows times coordinates times scores, rows are read in single precision, which halves the time."""
 _MAX_ROTATED_AXES = 200
 """With more coordinates, the Hessian counts as diagonal along them. That changes the evidence, but not the mode."""
+_MIN_CLASS_SHARE = 0.8
+"""Labels are uneven if their perplexity is a smaller share of the number of classes."""
 _TINY = 1e-300
 
 
@@ -110,6 +112,13 @@ class Hessian(NamedTuple):
 def choose_precision(rows: int, coordinates: int, scores: int) -> type[np.floating[Any]]:
     """Return the precision in which a classifier of this size reads its rows."""
     return np.float32 if rows * coordinates * scores > _MANY_PRODUCTS else np.float64
+
+
+def has_even_classes(labels: Vec, scores: int) -> bool:
+    """Return whether a classifier with so many ``scores`` has about equally many ``labels`` (m,) of each class."""
+    counts = np.unique(labels, return_counts=True)[1]
+    entropy = (counts @ np.log(len(labels) / counts) + (len(counts) - 1) / 2) / len(labels)  # By Miller and Madow.
+    return bool(np.exp(entropy) >= _MIN_CLASS_SHARE * max(scores, 2))
 
 
 class ClassRows:

@@ -32,5 +32,5 @@ own model if its neighbours are unlike it, and stays near that model as far as i
 the last step, in ``wrappers/_personalised/limiting_step.py``.
 
 **The files.** ``method`` has the round, ``posteriors`` computes m_t and v_k, and ``unlike`` has the check of a
-classifier. ``auto.feature_scales`` estimates S, and ``stats.linear.classifier`` finds a classifier's modes.
+classifier. ``auto.feature_scales`` estimates S, and ``stats.linear.task_posterior`` holds the decomposed rows.
 """

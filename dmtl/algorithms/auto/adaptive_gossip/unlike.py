@@ -17,9 +17,11 @@ from typing import cast
 import numpy as np
 
 from dmtl.core._observations import Observations
+from dmtl.core.arrays import find_unique
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Task
 from dmtl.data.sparse import to_dense
+from dmtl.stats.linear.classifier import has_even_classes
 from dmtl.stats.linear.numerics import compute_median
 
 _LIKE_SHARE = 0.75
@@ -28,8 +30,6 @@ _ENOUGH_PROPOSALS = 6
 """The mean of fewer proposals is noisier, and needs a share that is smaller in proportion."""
 _STANDARD_ERRORS = 2.5
 """They also are if they fall short by fewer standard errors of a correlation than this."""
-_MIN_CLASS_SHARE = 0.8
-"""A task whose labels have a smaller perplexity, as a share of the classes, needs its neighbours for its rare ones."""
 _MAX_ROWS = 200
 """More rows would cost time, and would let a large task outdo related small ones."""
 _TINY = 1e-300
@@ -46,10 +46,9 @@ def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     features = to_dense(rows.x[sample], "'adaptive-gossip'")
     features, first_copies = np.unique(features, axis=0, return_index=True)  # A copy would predict a left-out row.
     sample = sample[first_copies]
-    classes, counts = np.unique(rows.y[sample], return_counts=True)
-    entropy = (counts @ np.log(len(sample) / counts) + (len(classes) - 1) / 2) / len(sample)  # By Miller and Madow.
-    # The rows of a group predict each other better than they predict new rows.
-    if np.exp(entropy) < _MIN_CLASS_SHARE * max(scores_per_row, 2) or rows.repeats > 1:
+    classes = find_unique(rows.y[sample])
+    # A task needs its neighbours for its rare classes. The rows of a group predict each other better than new rows.
+    if not has_even_classes(rows.y[sample], scores_per_row) or rows.repeats > 1:
         return False
     features = features - features.mean(axis=0)
     features /= np.linalg.norm(features, axis=1, keepdims=True) + _TINY  # Otherwise rare columns would decide.
