@@ -50,7 +50,7 @@ _MAX_ORIGINALS = 1000
 _ENOUGH_VALIDATED_ROWS = 200
 _TEMPERING = 0.5
 """The power of the held-out likelihood that weighs a model. It is below 1, since a few outliers decide a log loss."""
-FOLD_TOLERANCE = 0.03
+_FOLD_TOLERANCE = 0.03
 """The tolerance of a fit in a fold. It changes a held-out loss by far less than the choice of the folds does."""
 _MAX_LAG = 8.0
 """A model whose held-out log loss trails by this much, in rows of mean weight, is not fitted in further folds."""
@@ -120,7 +120,7 @@ def fit_candidates(rows: Observations, design: Design, size: int) -> Candidates:
         return models
 
     is_racing = np.ones((1 + has_scaled + has_units, len(variances)), bool)
-    losses = cross_validate(partial(fit_models, is_racing, tolerance=FOLD_TOLERANCE), x, labels, is_racing)
+    losses = cross_validate(partial(fit_models, is_racing, tolerance=_FOLD_TOLERANCE), x, labels, is_racing)
     if not has_scaled and losses[1].min() > losses[0, 0] - _MIN_GAIN:
         return Candidates()
     shares = weigh_by_losses(losses.ravel()).reshape(losses.shape)
@@ -189,7 +189,7 @@ def _propose_scales(x: Mat, labels: Mat) -> tuple[Vec, Vec]:
 
 def fit_both_classifiers(x: Mat, labels: Mat) -> Block:
     """Return the models (2, g, p + 1, classes) of the candidate and of a plain ridge, for all ``_SCORE_VARIANCES``."""
-    return np.array([_fit_modes(x, labels, scales, tolerance=FOLD_TOLERANCE) for scales in _propose_scales(x, labels)])
+    return np.array([_fit_modes(x, labels, scales, tolerance=_FOLD_TOLERANCE) for scales in _propose_scales(x, labels)])
 
 
 def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat, is_racing: Mask | None = None) -> Mat:

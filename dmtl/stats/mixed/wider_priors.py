@@ -44,7 +44,7 @@ def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec, needs_gain: 
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Byzantine ranks can make the prior extreme.
         fit = partial(_fit_widths, mean, np.sqrt(variances))
         unit = rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
-        losses = unit * scaled.cross_validate(partial(fit, tolerance=scaled.FOLD_TOLERANCE), x, labels)
+        losses = unit * scaled.cross_validate(fit, x, labels)
         discount = np.exp((losses.min() - losses[0]) / 2) if needs_gain else 0.0
         losses[0] -= _LEAD
         if (1 - discount) * (1 - scaled.weigh_by_losses(losses)[0]) < scaled.MIN_SHARE:
@@ -56,8 +56,8 @@ def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec, needs_gain: 
     return 0.0, mean
 
 
-def _fit_widths(mean: Mat, deviations: Vec, x: Mat, labels: Mat, tolerance: float | None = None) -> Block:
+def _fit_widths(mean: Mat, deviations: Vec, x: Mat, labels: Mat) -> Block:
     """Return the modes (g, q, classes) under the priors N(``mean``, width ``deviations``^2) of all ``_WIDTHS``."""
     x = np.column_stack((x, np.ones(len(x))))
-    modes: Block = mean + fit_classifiers(x, labels, deviations, _WIDTHS, offsets=x @ mean, tolerance=tolerance)[:, :-1]
+    modes: Block = mean + fit_classifiers(x, labels, deviations, _WIDTHS, offsets=x @ mean)[:, :-1]
     return modes

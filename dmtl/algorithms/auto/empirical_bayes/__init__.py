@@ -18,7 +18,7 @@ y_kl. In each of the 60 rounds a rank computes::
 
 The projection is the defence: whatever it sends, one of n neighbours has at most 1 / n of the force.
 
-Once the agreed beta is below exp(-1.5), a rank neither moves nor sends U. It keeps U in its prior and goes on voting on
+Once the agreed beta is below exp(-2), a rank neither moves nor sends U. It keeps U in its prior and goes on voting on
 beta, so the directions return if beta recovers.
 
 **The result.** The common part has F copies, the *folds*, and rank k adds its rows to all but copy k mod F. So it can

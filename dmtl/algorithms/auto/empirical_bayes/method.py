@@ -140,7 +140,7 @@ class EmpiricalBayes(Algorithm[State]):
     rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
-    ranks gossip by a clipped mean around the median, in the first 60 rounds. While the agreed log beta is below -1.5,
+    ranks gossip by a clipped mean around the median, in the first 60 rounds. While the agreed log beta is below -2,
     a rank keeps its directions as they are, and does not send them. Nor does it move them if most neighbours send none.
     A task with far less noise than a typical one stays near its local model.
     The diagonal S gives each feature a scale. A rank takes the scales from its neighbours' local models, if the

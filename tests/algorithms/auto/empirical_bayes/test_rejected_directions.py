@@ -62,7 +62,7 @@ def set_direction_var(state, value):
 def test_rejected_directions_rest_and_return_with_the_votes():
     nodes, states = start_nodes()
     directions = states[0].model.common[:, 1:]
-    states[0] = set_direction_var(states[0], -2.0)
+    states[0] = set_direction_var(states[0], -2.5)
     is_sent = []
     has_moved = []
     for _ in range(5):  # The votes of round 10 restore the variance.
