@@ -64,7 +64,10 @@ class Quadratic:
         self._point = point
         self._task = posterior.rows.task
         self._dof = self._task.training_rows - posterior.rows.has_level
-        feature_values, self._feature_axes = np.linalg.eigh(products) if products.ndim > 1 else (products, None)
+        feature_values = products
+        self._feature_axes: Mat | None = None
+        if products.ndim > 1:
+            feature_values, self._feature_axes = np.linalg.eigh(products)
         score_values, self._score_axes = np.linalg.eigh(scores)
         score_values = np.maximum(score_values, 0)
         self._values = np.outer(score_values, np.maximum(feature_values, 0)).ravel()
@@ -78,7 +81,8 @@ class Quadratic:
         coordinates = self._score_axes.T @ coordinates
         if self._feature_axes is not None:
             coordinates = coordinates @ self._feature_axes
-        return coordinates.reshape(*coordinates.shape[:-2], self._values.size)
+        rotated: Mat = coordinates.reshape(*coordinates.shape[:-2], self._values.size)
+        return rotated
 
     def _rotate_back(self, moves: Mat) -> Block:
         """Return the coordinates (..., c, r) of the slopes that change by ``moves`` (..., r c) in the eigenbasis."""
@@ -93,7 +97,8 @@ class Quadratic:
         """Return the points (..., c, r + 1) after ``moves`` (..., r c) of the slopes and a damped step of the level."""
         changes = self._rotate_back(moves)
         level_changes = -self._score_axes @ (self._level_gradient / (self.level_values + 1)) - changes @ self._mean_row
-        return self._point + np.concatenate((changes, level_changes[..., None]), axis=-1)
+        points: Block = self._point + np.concatenate((changes, level_changes[..., None]), axis=-1)
+        return points
 
     def fit_residuals(self, models: Mat) -> Block:
         """Return the slopes (k, p, c) of moderate ridge regressions on the residuals of ``models`` (k, d)."""
@@ -124,7 +129,7 @@ class Quadratic:
                     break
                 tried_priors.add((mean, variance))
                 start = expansion._apply_moves(grid.moves[mean, variance])
-                point = _find_mode(posterior, coordinates[mean], variances[variance], start)
+                point = _find_mode(posterior, coordinates[mean], float(variances[variance]), start)
             else:
                 point = expansion._apply_moves(weights @ grid.moves.reshape(len(weights), -1))
                 if not np.isfinite(posterior.compute_misfits(point[None])).all():

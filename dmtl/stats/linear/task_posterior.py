@@ -222,7 +222,8 @@ class RegressionPosterior(TaskPosterior):
         """Return the gradients (n, 1, r + 1) of the misfit at ``points`` (n, 1, r + 1)."""
         level = self.rows.has_level * len(self.rows.weights)
         products = np.append(self.spectrum.products, level * self.rows.mean_target)
-        return np.append(self.spectrum.values, level) * points - products
+        gradients: Block = np.append(self.spectrum.values, level) * points - products
+        return gradients
 
     def differentiate(self, point: Mat) -> Derivatives:
         """Return the derivatives of the misfit at a ``point`` (1, r + 1)."""
@@ -283,8 +284,9 @@ def _multiply_rows(rows: Block, matrix: Mat) -> Block:
 def make_task_posterior(task: Likelihood) -> TaskPosterior:
     """Return the posterior of a task that has ``Observations``, with equal scales for all features."""
     observations = cast(Observations, task._get_observations(keeps_sparse=True))
-    row_count, columns = observations.x.shape
-    fits_array = isinstance(observations.x, np.ndarray) or row_count * min(row_count, columns) <= _MAX_ROTATED_ENTRIES
+    x: Any = observations.x
+    row_count, columns = x.shape
+    fits_array = isinstance(x, np.ndarray) or row_count * min(row_count, columns) <= _MAX_ROTATED_ENTRIES
     kind = TaskPosterior
     if task.has_noise:
         kind = RegressionPosterior
