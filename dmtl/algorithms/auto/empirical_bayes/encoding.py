@@ -183,7 +183,7 @@ class FoldEncoding(Compressor):
         """Return the values (m, v, d) of the code 0, and the steps from one code to the next."""
         radii = np.zeros(centres.shape, centres.dtype)
         radii[:, 0] = packed["mean_radii"]
-        if radii.shape[1] > 1:
+        if centres.shape[1] > 1:
             radii[:, 1:, : self.shape[1] - self.intercepts] = as_float32(packed["direction_radii"])
         units = packed["unit"][:, None, None]
         return (centres - radii) * units, radii * (units * (2 / _MAX_CODE))

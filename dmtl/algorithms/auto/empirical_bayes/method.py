@@ -481,8 +481,7 @@ def _mark_directions(parts: Block, state: State) -> Mask:
 
     Zeros stand for omitted ones. In the first stage they only show that a sender has not begun yet.
     """
-    has_directions: Mask = parts[:, 0, 1:].any(axis=(1, 2)) | (state.round < STAGE_ROUNDS)
-    return has_directions
+    return cast(Mask, parts[:, 0, 1:].any(axis=(1, 2)) | (state.round < STAGE_ROUNDS))
 
 
 def _can_move_directions(has_directions: Mask, is_valid: Mask) -> bool:
