@@ -17,8 +17,6 @@ from dmtl.data.pool import Dataset
 from dmtl.data.scale import Statistics
 from dmtl.data.sparse import is_costly_as_array, is_sparse, to_csr, to_dense
 from dmtl.data.split import is_training
-from dmtl.disclosure.blending import blend_exposed_rows, drop_rare_words
-from dmtl.disclosure.dominance import clip_dominant_cells
 from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
 from dmtl.inputs.advice import advise
@@ -134,6 +132,8 @@ class DisclosedRows(SplitRows):
 
     def _blend_exposed_rows(self, data: Dataset, rank: int, features: Callable[[Mat], Mat] | None) -> Dataset:
         """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
+        from dmtl.disclosure.blending import blend_exposed_rows, drop_rare_words  # Only a minimum count needs these.
+
         loss = (self.config.task or {}).get("name")
         if loss not in (*LINEAR_LOSSES, "hinge"):
             return data
@@ -176,6 +176,8 @@ class DisclosedRows(SplitRows):
 
     def _cap_extreme_numbers(self, data: Dataset, has_counts: bool) -> Dataset:
         """Return the data of classes or counts without dominant cells. Their mean with others would flatten a slope."""
+        from dmtl.disclosure.dominance import clip_dominant_cells
+
         x = clip_dominant_cells(data.x, data.stated_groups, self.pool.min_count)
         if not has_counts:
             return replace(data, x=x)
