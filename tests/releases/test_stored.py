@@ -8,6 +8,7 @@ import pickle
 import shutil
 import tarfile
 import tomllib
+from contextlib import nullcontext
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -316,7 +317,9 @@ def test_a_pickled_estimator_predicts_the_same(enter, release):
 @pytest.mark.parametrize("release", LATER)
 def test_a_loop_of_ones_own_goes_on(enter, release):
     enter(release, "loop")
-    found = package.spawn(lambda: own_loop(4), ranks=2)
+    is_earlier = release != package.__version__
+    with pytest.warns(UserWarning, match="an earlier release began this run") if is_earlier else nullcontext():
+        found = package.spawn(lambda: own_loop(4), ranks=2)
     assert [first for first, _ in found] == [2, 2]
     np.testing.assert_allclose([model for _, model in found], known(release)["loop"])
 
