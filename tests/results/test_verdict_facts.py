@@ -160,6 +160,7 @@ def test_a_continued_run_counts_its_earlier_rounds(tmp_path):
 @dataclass(frozen=True)
 class Mixing(Pull):
     raw_share: float = 0.0
+    _amplifies = False
 
     def step(self, state, inbox, mix, task, view):
         return State(mix() + self.raw_share * (inbox.messages[0, 0] - state.x) - 0.02 * task.grad(state.x))
@@ -168,6 +169,7 @@ class Mixing(Pull):
 @dataclass(frozen=True)
 class Declared(Mixing):
     needs = Needs.EDGEWISE
+    _amplifies = False
 
 
 @pytest.mark.parametrize("method", [Mixing(), Mixing(raw_share=0.1), Pull(asks_in=0), Declared()], ids=repr)
