@@ -27,7 +27,9 @@ def test_a_minority_that_alone_passes_the_screen_does_not_decide_the_hyperparame
     inbox = SimpleNamespace(messages=block[1:], flat=block.reshape(7, -1), valid=np.ones(6, bool), age=np.zeros(6))
 
     def count_moved_widths(attackers):
-        mix = SimpleNamespace(trust=lambda: 1.0 * (np.arange(6) < attackers), reject=lambda _: None)
+        mix = SimpleNamespace(
+            trust=lambda: 1.0 * (np.arange(6) < attackers), reject=lambda _: None, _find_valid=lambda _: inbox.valid
+        )
         agreed = node.algorithm.step(state, inbox, mix, node.task, node.view).relation
         return (state.vote[0] - agreed[0]) / VOTE_WIDTHS[0]
 
