@@ -57,8 +57,8 @@ def test_a_rank_that_an_attacker_outvotes_does_not_blame_other_tasks(tmp_path):
 def test_a_quiet_run_and_the_report_name_missing_and_isolated_tasks(shared_job, tmp_path):
     command = "run", *CUT_RING.split(), "--algorithm", "auto", "--attack", "silent", "--quiet", "--out", str(tmp_path)
     for text in (shared_job(2, *command).stderr, dmtl("report", str(tmp_path)).stdout):
-        assert "tasks '5', '7' are missing" in text
-        assert "task '6' was cut off" in text
+        assert "ranks 4 (task '5'), 6 (task '7') are missing" in text
+        assert "rank 5 (task '6') was cut off" in text
         assert "fit the others" not in text
 
 
