@@ -82,6 +82,27 @@ def test_half_of_the_sites_may_be_empty():
     assert train_regressions([60, 60, 60, 0, 0, 0], 1) < 0.43
 
 
+@pytest.mark.parametrize("seed", [11, 13, 22])
+def test_half_of_the_sites_may_be_tiny(seed):
+    assert train_regressions([60, 60, 60, 3, 3, 3], seed, unit=1.0) < 0.44
+
+
+@pytest.mark.parametrize(
+    ("attack", "decay"), [("gaussian:sigma=300", 0), ("gaussian:sigma=300", 2), ("constant:value=-100", 0)]
+)
+def test_a_classifier_between_two_attackers_keeps_its_model(attack, decay):
+    def train():
+        x = np.random.default_rng(0).normal(0.5, 1, size=(40, 100))
+        model = np.zeros(100)
+        with dmtl.join() as peer:
+            for _ in range(50):
+                model += 0.05 * (x.T @ (1 / (1 + np.exp(x @ model))) / len(x) - decay * model)
+                peer.average(model, kind="model")
+        return np.linalg.norm(model)
+
+    assert dmtl.spawn(train, ranks=5, topology="ring", screen="auto", byzantine=[1, 4], attack=attack, seed=2)[0] < 10
+
+
 def test_short_updates_get_the_plain_average_in_any_unit():
     def sum_updates():
         with dmtl.join() as peer:
