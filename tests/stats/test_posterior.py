@@ -44,7 +44,7 @@ def test_means_and_evidence_are_those_of_the_dense_formulas(shape, has_intercept
         spectrum = Spectrum.from_products(*sum_products(x, weights, y, has_intercept), 1e-9, len(y) - has_intercept)
     else:
         rows = CentredRows(csr_array(x) if source == "sparse" else x, weights, has_intercept)
-        spectrum = rows.decompose(y, 1e-9, scales)
+        spectrum = rows.decompose(y, scales)
     prior_mean = np.cos(np.arange(shape[1]))
     coordinates = spectrum.combine(spectrum.vectors) @ prior_mean
     grid = compute_posteriors(spectrum.values, spectrum.products, VARIANCES, coordinates)

@@ -83,7 +83,7 @@ def test_all_stages_sum_a_rank_s_rows_once_and_decompose_them_once_for_each_set_
     counted = Mock(wraps=CentredRows.decompose)
     monkeypatch.setattr(CentredRows, "decompose", lambda *arguments: counted(*arguments))
     dmtl.simulate("complete", tasks, "adaptive-gossip", screen="auto", rounds=8, every=100)
-    calls = [(id(rows), scales.tobytes()) for rows, _, _, scales in (call.args for call in counted.call_args_list)]
+    calls = [(id(rows), scales.tobytes()) for rows, _, scales in (call.args for call in counted.call_args_list)]
     assert len({rows for rows, _ in calls}) == 4
     own_scales = [make_task_posterior(task).rows.own_scales * (np.arange(6) > 0) for task in tasks]
     assert [sum(scales == own.tobytes() for _, scales in calls) for own in own_scales] == [1] * 4

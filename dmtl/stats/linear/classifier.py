@@ -9,17 +9,14 @@ class then has the score 0. Rows are the last axis, because sums over classes ar
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import cached_property
 from typing import Any, NamedTuple, cast
 
 import numpy as np
-from numpy.typing import DTypeLike
 
 from dmtl.core.arrays import Block, Mask, Mat, Vec
-from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE
 from dmtl.stats.linear.posterior import compute_log_evidence
-from dmtl.stats.linear.spectrum import Spectrum
+from dmtl.stats.linear.spectrum import CentredRows
 
 _MAX_STEPS = 100
 _TOLERANCE = 0.002
@@ -323,6 +320,7 @@ def fit_classifiers(
     level_variance: float = 0.0,
     offsets: Mat | None = None,
     tolerance: float | None = None,
+    centred: CentredRows | None = None,
 ) -> Block:
     """Return the modes (g, p + 1, c) of the classifier of dense or sparse rows ``x`` (m, p), under g priors around 0.
 
@@ -330,16 +328,18 @@ def fit_classifiers(
     (g,) times the square of its entry in ``scales`` (p,). The score of the mean row has the ``level_variance``, and
     without one the intercept, which comes last, is 0. ``offsets`` (m, c) are added to the scores. If they have a single
     column, so have the modes, which then give the log odds of the second class. The ``tolerance`` is that of
-    ``find_modes``.
+    ``find_modes``. A caller that has the ``centred`` rows already spares the sums of their products.
     """
     scores = np.zeros(labels.shape) if offsets is None else offsets
     weights = labels.sum(axis=1)
     is_label = labels.T[-scores.shape[1] :] > 0
-    centre = (level_variance > 0) * (x.T @ weights) / weights.sum()
+    centred = centred or CentredRows(x, weights, level_variance > 0)
+    centre = centred.mean
     level = np.full((1, len(weights)), np.sqrt(level_variance))
     if isinstance(x, np.ndarray):
         dtype = choose_precision(len(x), min(x.shape), scores.shape[1])
-        coordinates, to_slopes = _rotate_rows(x, centre, scales, dtype)
+        coordinates, spectrum = centred.rotate_to_axes(scales, dtype)
+        to_slopes = spectrum.to_slopes
         rows = ClassRows(np.vstack((coordinates, level), dtype=dtype), is_label, weights)
     else:
         from scipy.sparse import csr_array, vstack
@@ -355,20 +355,3 @@ def fit_classifiers(
     ).points
     slopes = scales * to_slopes(points[..., :-1])
     return cast(Block, np.concatenate((slopes, level[0, 0] * points[..., -1:] - slopes @ centre[:, None]), axis=-1).mT)
-
-
-def _rotate_rows(x: Mat, centre: Vec, scales: Vec, dtype: DTypeLike) -> tuple[Mat, Callable[[Block], Block]]:
-    """Return the coordinates (k, m) of the centred, scaled rows on their principal axes, and the map of points back."""
-    x = x - centre
-    x *= scales
-    if len(x) < x.shape[1]:
-        kernel = x @ x.T
-        spectrum = Spectrum.from_kernel(
-            kernel, np.zeros(len(x)), x.__rmatmul__, CANCELLATION_TOLERANCE * kernel.trace()
-        )
-        return spectrum.values[:, None] * spectrum.vectors, spectrum.to_slopes
-    x = x.astype(dtype, copy=False)  # Any orthonormal axes give the same modes.
-    is_varying = x.any(axis=0)
-    axes = np.zeros((np.count_nonzero(is_varying), x.shape[1]))
-    axes[:, is_varying] = np.linalg.eigh((x.T @ x)[is_varying][:, is_varying].astype(np.float64)).eigenvectors.T
-    return axes.astype(dtype) @ x.T, axes.__rmatmul__

@@ -99,7 +99,7 @@ class CentredRows:
 
     def __init__(self, x: Any, weights: Vec, has_intercept: bool) -> None:
         self._x = x
-        self._weights = weights
+        self.weights = weights
         self._roots = np.sqrt(weights)
         self._has_intercept = has_intercept
         self.mean: Vec = has_intercept * (x.T @ weights) / weights.sum()
@@ -117,25 +117,37 @@ class CentredRows:
             blocks = ((x[rows] - self.mean) * self._roots[rows, None] for rows in split_rows(x))
             return sum(z @ z.T if self._is_wide else z.T @ z for z in blocks)
         if self._is_wide:
-            return centre_kernel((x @ x.T).toarray(), self._weights, self._has_intercept)
-        return ((x.T * self._weights) @ x).toarray() - self._weights.sum() * np.outer(self.mean, self.mean)
+            return _centre_kernel((x @ x.T).toarray(), self.weights, self._has_intercept)
+        return ((x.T * self.weights) @ x).toarray() - self.weights.sum() * np.outer(self.mean, self.mean)
 
     @cached_property
     def column_squares(self) -> Vec:
         """(p,) The diagonal of Z'Z. It is exactly 0 for a feature that is constant up to rounding."""
-        offsets = self._weights.sum() * self.mean**2
+        offsets = self.weights.sum() * self.mean**2
         if not self._is_wide:
             squares = self.gram.diagonal()
         elif isinstance(self._x, np.ndarray):
-            squares = self._weights @ np.square(self._x - self.mean)
+            squares = self.weights @ np.square(self._x - self.mean)
         else:
-            squares = (self._x * self._x).T @ self._weights - offsets
+            squares = (self._x * self._x).T @ self.weights - offsets
         return np.where(squares > CANCELLATION_TOLERANCE * (squares + offsets), squares, 0.0)
 
-    def estimate_rounding(self, scales: Vec) -> float:
-        """Return the rounding error of an eigenvalue, for columns times ``scales`` (p,). Sparse ones have more."""
-        offsets = 0.0 if isinstance(self._x, np.ndarray) else self._weights.sum() * self.mean**2
-        return CANCELLATION_TOLERANCE * float((self.column_squares + offsets) @ scales**2)
+    @cached_property
+    def spread(self) -> float:
+        """The weighted mean of the rows' squared distances from their ``mean``, or 1 if that is 0."""
+        return float(self.column_squares.sum() / self.weights.sum()) or 1.0
+
+    @cached_property
+    def _inverse_roots(self) -> Vec:
+        """(m,) One over the roots of the weights, or 0 for a row without weight."""
+        return 1 / np.where(self._roots, self._roots, np.inf)
+
+    def reweight_gram(self, weights: Vec) -> Mat:
+        """Return the ``gram`` for other ``weights`` (m,) of the rows that have one. Wide rows are not read again."""
+        if not self._is_wide:
+            return np.asarray(CentredRows(self._x, weights, self._has_intercept).gram)
+        kernel = self.gram * np.outer(self._inverse_roots, self._inverse_roots)
+        return _centre_kernel(kernel, weights, self._has_intercept)
 
     def rotate(self, basis: Mat, dtype: DTypeLike = np.float64) -> Mat:
         """Return the products (r, m) of a ``basis`` (r, p) with the centred rows, without their weights."""
@@ -157,15 +169,33 @@ class CentredRows:
             return sum(factors[..., rows] @ (self._x[rows] - self.mean) for rows in split_rows(self._x))
         return factors @ self._x - factors.sum(axis=-1, keepdims=True) * self.mean
 
-    def decompose(self, targets: Vec, rounding: float, scales: Vec | None = None) -> Spectrum:
+    def decompose(self, targets: Vec, scales: Vec | None = None) -> Spectrum:
         """Return the spanned axes for centred ``targets`` (m,), with the columns times ``scales`` (p,), if given."""
         y = self._roots * targets
         if self._is_wide:
-            rows = self if scales is None else CentredRows(self._x * scales, self._weights, self._has_intercept)
-            return Spectrum.from_kernel(rows.gram, y, rows._combine, rounding)
-        factors = 1.0 if scales is None else scales
-        sums = self.gram * np.outer(factors, factors), self._combine(y) * factors, y @ y
-        return Spectrum.from_products(*sums, rounding, len(y) - self._has_intercept).drop_null_axes()
+            rows = self if scales is None else CentredRows(self._x * scales, self.weights, self._has_intercept)
+            return Spectrum.from_kernel(rows.gram, y, rows._combine, self._estimate_rounding(rows.gram, rows.mean))
+        scales = np.ones(len(self.mean)) if scales is None else scales
+        is_used = scales != 0
+        gram = (self.gram * np.outer(scales, scales))[is_used][:, is_used]
+        rounding = self._estimate_rounding(gram, self.mean * scales)
+        sums = gram, (self._combine(y) * scales)[is_used], y @ y
+        spectrum = Spectrum.from_products(*sums, rounding, len(y) - self._has_intercept).drop_null_axes()
+        axes = np.zeros((len(spectrum.values), len(scales)))
+        axes[:, is_used] = spectrum.vectors
+        return spectrum._replace(vectors=axes)
+
+    def _estimate_rounding(self, gram: Mat, mean: Vec) -> float:
+        """Return the rounding error of an eigenvalue. That of sparse rows grows with their ``mean``."""
+        offset = 0.0 if isinstance(self._x, np.ndarray) else self.weights.sum() * (mean @ mean)
+        return CANCELLATION_TOLERANCE * float(gram.trace() + offset)
+
+    def rotate_to_axes(self, scales: Vec, dtype: DTypeLike) -> tuple[Mat, Spectrum]:
+        """Return the result of ``rotate`` for the principal axes of the columns times ``scales``, and these axes."""
+        spectrum = self.decompose(np.zeros(len(self._roots)), scales)
+        if self._is_wide:
+            return spectrum.values[:, None] * spectrum.vectors * self._inverse_roots, spectrum
+        return self.rotate(spectrum.vectors * scales, dtype), spectrum
 
 
 def find_own_scales(variances: Mat) -> Mat:
@@ -181,7 +211,7 @@ def find_own_scales(variances: Mat) -> Mat:
     return np.sqrt(np.where(is_varying, np.clip(medians, variances, CHANCE_FACTOR**2 * variances), 1.0))
 
 
-def centre_kernel(kernel: Mat, weights: Vec, has_intercept: bool) -> Mat:
+def _centre_kernel(kernel: Mat, weights: Vec, has_intercept: bool) -> Mat:
     """Return ZZ' (m, m) for these row ``weights``, given the ``kernel`` XX' of the rows around any centre."""
     shares = has_intercept * weights / weights.sum()
     products = kernel @ shares

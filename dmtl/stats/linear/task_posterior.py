@@ -130,8 +130,7 @@ class TaskPosterior:
         """The least-squares problem of the centred targets, whose ``vectors`` (r, p) are the axes."""
         rows = self.rows
         scales = self.scales * (rows.centred.column_squares > 0)
-        rounding = rows.centred.estimate_rounding(scales)
-        spectrum = rows.centred.decompose(rows.observations.y - rows.mean_target, rounding, scales)
+        spectrum = rows.centred.decompose(rows.observations.y - rows.mean_target, scales)
         axes = np.ascontiguousarray(spectrum.combine(spectrum.vectors))
         return Spectrum(spectrum.values, spectrum.products, spectrum.unexplained, axes)
 

@@ -24,7 +24,7 @@ import numpy as np
 
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
-from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
+from dmtl.stats.linear.numerics import normalise_log_weights
 from dmtl.stats.linear.spectrum import CentredRows
 
 _SPLITS = 4
@@ -86,7 +86,7 @@ def _fit_slopes(x: Mat, y: Vec, weights: Vec, has_intercept: bool, ridge: float)
     """Return the slopes of a regression with this ``ridge`` on the sum of squares."""
     rows = CentredRows(x, weights, has_intercept)
     level = np.average(y, weights=weights) if has_intercept else 0.0
-    spectrum = rows.decompose(y - level, CANCELLATION_TOLERANCE * rows.gram.trace())
+    spectrum = rows.decompose(y - level)
     return spectrum.to_slopes(spectrum.products / (spectrum.values + ridge))
 
 

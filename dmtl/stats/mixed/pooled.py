@@ -13,6 +13,7 @@ import numpy as np
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec
+from dmtl.stats.linear.posterior import compute_log_evidence, compute_posteriors
 from dmtl.stats.linear.ridge_prior import SIGNAL_RATIOS, choose_signal_ratios
 from dmtl.stats.mixed.alone import fit_ridges
 from dmtl.stats.mixed.likelihoods import compute_negative_log_likelihood, expand_loss
@@ -98,6 +99,6 @@ def _choose_ridge(summary: Summary, design: Design) -> float:
     eigenvalues = np.maximum(eigenvalues, 0.0)
     rotated_gradient = (summary.linear[:slope_count] - gain @ summary.linear[slope_count:]) @ eigenvectors
     spread = float(eigenvalues.sum()) / (summary.rows * design.scores) or 1.0
-    ridges = spread / SIGNAL_RATIOS[:, None]
-    log_evidence = (rotated_gradient**2 / (eigenvalues + ridges) - np.log1p(eigenvalues / ridges)).sum(axis=1) / 2
+    grid = compute_posteriors(eigenvalues, rotated_gradient, SIGNAL_RATIOS / spread)
+    log_evidence = compute_log_evidence(grid.log_determinants, grid.square_changes)
     return spread / float(choose_signal_ratios(log_evidence[None])[0][0])

@@ -37,7 +37,8 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Block, Mask, Mat, Vec, View
-from dmtl.stats.linear.task_posterior import TaskRows
+from dmtl.stats.linear.spectrum import CentredRows
+from dmtl.stats.linear.task_posterior import TaskPosterior, make_task_posterior
 from dmtl.stats.mixed.screen import TINY
 
 INTERCEPT_RISK_SHARE = 0.5
@@ -81,17 +82,19 @@ class Judge:
     """
 
     def __init__(
-        self, task: Likelihood, local_model: Vec, shares_rows: bool = False, sums: TaskRows | None = None
+        self, task: Likelihood, local_model: Vec, shares_rows: bool = False, posterior: TaskPosterior | None = None
     ) -> None:
         """Reduce the task's rows to a least-squares problem.
 
         If ``shares_rows`` is true, the other tasks are further targets of the same rows, and may have the same noise.
-        ``sums`` are those of the task's posterior, if it has one.
+        ``posterior`` is that of the task, if an earlier stage has made it.
         """
         self._shares_rows = shares_rows
         self._task = task
         self._local_model = local_model
-        self.rows: Rows = build_least_squares_rows(task, local_model, sums)
+        posterior = posterior or make_task_posterior(task)
+        self._sums = posterior.rows
+        self.rows: Rows = build_least_squares_rows(task, local_model, posterior)
         self._shape = len(self.rows.power), self.rows.y.shape[1]
 
     @cached_property
@@ -317,18 +320,19 @@ class Judge:
 
     def _to_model(self, average: Average) -> Vec:
         """Return the task's model (d,) for an ``average``. A classifier is refitted with the average as its prior."""
-        observations = self._task._get_observations(keeps_sparse=True)
-        if observations is None or observations.family in ("gaussian", "poisson"):
+        observations = self._sums.observations
+        if observations.family in ("gaussian", "poisson"):
             return self.rows.to_model(average.slopes)
-        return self._fit_classifier(observations, average)
+        return self._fit_classifier(observations, average, self._sums.centred)
 
-    def _fit_classifier(self, observations: Observations, average: Average) -> Vec:
+    def _fit_classifier(self, observations: Observations, average: Average, centred: CentredRows | None = None) -> Vec:
         """Return the classifier (d,) of these rows, with the ``average`` as its prior."""
         # As in discriminant analysis, log odds are the regression's scores over its unexplained share of variance.
         target_var = self.rows.squares / (self.rows.dof * self._shape[1])
         sharpening = np.clip(target_var / average.error, 1, _MAX_SHARPENING)
         link_variances = _LINK_VAR * self.rows.invert_ridge_kernel()[1] * np.square(average.centre).mean(axis=1)
-        return fit_classifier(observations, self.rows, average.centre, average.variances + link_variances, sharpening)
+        variances = average.variances + link_variances
+        return fit_classifier(observations, centred, self.rows, average.centre, variances, sharpening)
 
 
 def _estimate_significant_effects(first_slopes: Block, latest_slopes: Block, is_varying: Mask, is_wanted: Mask) -> Mat:

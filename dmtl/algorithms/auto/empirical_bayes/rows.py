@@ -7,6 +7,7 @@ feature. Shapes count m rows of the task, n rows of the problem, p features and 
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,10 +17,11 @@ from dmtl.algorithms.auto.empirical_bayes.numbers import ROUNDING
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.sparse import compute_moments, compute_weighted_gram, is_sparse, to_csr
+from dmtl.data.sparse import is_sparse, to_csr
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.linear.posterior import compute_log_evidence_at
-from dmtl.stats.linear.task_posterior import TaskRows
+from dmtl.stats.linear.spectrum import CentredRows
+from dmtl.stats.linear.task_posterior import TaskPosterior, TaskRows, make_task_posterior
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 
 RELATIVE_RIDGE = 0.15
@@ -253,32 +255,32 @@ def _solve_shifted_systems(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec
     )
 
 
-def build_least_squares_rows(task: Likelihood, local_model: Vec, sums: TaskRows | None = None) -> Rows:
-    """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,).
+def build_least_squares_rows(task: Likelihood, local_model: Vec, posterior: TaskPosterior | None = None) -> Rows:
+    """Build the least-squares problem of a task from its ``posterior``.
 
-    Other tasks take the products of their rows from the ``sums`` that their stages share, if these are given.
+    Counts are linearised at the ``local_model`` (d,), which gives their rows other weights than the posterior has.
     """
-    observations = task._get_observations(keeps_sparse=True)
-    assert observations is not None
-    has_intercept = bool(task.intercepts)
-    x = observations.x[:, :-1] if has_intercept else observations.x
+    posterior = posterior or make_task_posterior(task)
+    observations = posterior.rows.observations
     y, weights, to_scores = _compute_working_responses(observations, local_model)
+    if observations.family == "poisson":
+        posterior = replace(posterior, rows=TaskRows(task, observations._replace(family="gaussian", weights=weights)))
+    sums = posterior.rows
+    has_intercept = sums.has_level
+    weight_factor = weights.sum() / sums.weights.sum()
     weight_shares = has_intercept * weights / weights.sum()
-    mean_x = x.T @ weight_shares
     mean_y = weight_shares @ y
     weight_roots = np.sqrt(weights)[:, None]
     y = (y - mean_y) * weight_roots * (np.ptp(y) > 0 or not has_intercept)
     dof = len(y) - has_intercept
-    is_varying = compute_moments(x)[1] > 0 if has_intercept else True
-    offset = mean_x * is_sparse(x)
-    x = to_csr(x).tocsc().astype(np.float64, copy=False) if is_sparse(x) else x - mean_x
+    x = to_csr(sums.table).tocsc() if is_sparse(sums.table) else sums.table - sums.mean_row
     entry_squares = x * x
-    squares = entry_squares.T @ weights
-    effective_rows = squares**2 / np.maximum((entry_squares * entry_squares).T @ weights**2, 1e-300)
-    squares = np.maximum(squares - weights.sum() * offset**2, 0) * is_varying
+    fourth_powers = (entry_squares * entry_squares).T @ weights**2
+    effective_rows = (entry_squares.T @ weights) ** 2 / np.maximum(fourth_powers, 1e-300)
+    squares = weight_factor * sums.centred.column_squares
     is_dense = (squares > 0) & (effective_rows >= min(_MIN_DENSE_ROWS, len(y) / 6))
     min_noise_var = _MIN_NOISE_VARS.get(observations.family, ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
-    means = mean_x, mean_y, float(weights.sum())
+    means = sums.mean_row, mean_y, float(weights.sum())
     damping = _compute_damping(squares, is_dense)
     common_fields = (
         dof,
@@ -296,19 +298,12 @@ def build_least_squares_rows(task: Likelihood, local_model: Vec, sums: TaskRows 
         if not is_sparse(x):
             return Rows(np.asfortranarray(weight_roots * x), None, y, 0.0, *common_fields)
         return Rows(x, Centring(weight_roots, weight_shares), y, 0.0, *common_fields)
-    lengths = np.sqrt(squares)
-    inverse_lengths = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
-    if sums is None or observations.family == "poisson":
-        products = compute_weighted_gram(x, weights) - weights.sum() * np.outer(offset, offset)
-    else:
-        products = sums.centred.gram * (weights.sum() / sums.weights.sum())
-    eigenvalues, eigenvectors = np.linalg.eigh(products * np.outer(inverse_lengths, inverse_lengths))
-    is_kept = eigenvalues > ROUNDING * len(eigenvalues)
-    axes = eigenvectors.T[is_kept]
-    deviations = np.sqrt(eigenvalues[is_kept])[:, None]
-    reduced_y = axes * inverse_lengths @ (x.T @ (weight_roots * y)) / deviations
+    scales = posterior.standardised.scales
+    spectrum = posterior.standardised.spectrum.drop_null_axes()
+    deviations = np.sqrt(weight_factor * spectrum.values)[:, None]
+    reduced_y = spectrum.vectors * scales @ (x.T @ (weight_roots * y)) / deviations
     removed_squares = max(np.vdot(y, y) - np.vdot(reduced_y, reduced_y), ROUNDING * np.vdot(y, y))
-    return Rows(deviations * axes * lengths, None, reduced_y, float(removed_squares), *common_fields)
+    return Rows(deviations * spectrum.vectors / scales, None, reduced_y, float(removed_squares), *common_fields)
 
 
 def _compute_damping(squares: Vec, is_dense: Mask) -> Vec:
@@ -357,7 +352,9 @@ def _estimate_intercepts(scores: Mat, weighted_indicators: Mat) -> Vec:
     return intercepts
 
 
-def fit_classifier(observations: Observations, rows: Rows, mean: Mat, variances: Vec, sharpening: float) -> Vec:
+def fit_classifier(
+    observations: Observations, centred: CentredRows | None, rows: Rows, mean: Mat, variances: Vec, sharpening: float
+) -> Vec:
     """Return the most probable classifier (d,), for slopes with this prior ``mean`` (p, c) and these ``variances``.
 
     The whole prior is stretched by ``sharpening``. Separable rows leave the intercept to its prior, which must not be
@@ -375,6 +372,7 @@ def fit_classifier(observations: Observations, rows: Rows, mean: Mat, variances:
         level = np.diff(intercepts) if observations.family == "bernoulli" else to_classes @ intercepts
     level_variance = rows.has_intercept * sharpening**2 * LEVEL_VAR
     scales = sharpening * np.sqrt(variances)
-    (move,) = fit_classifiers(x, labels, scales, np.ones(1), level_variance, (scores + level) @ rows.to_scores)
+    offsets = (scores + level) @ rows.to_scores
+    (move,) = fit_classifiers(x, labels, scales, np.ones(1), level_variance, offsets, centred=centred)
     model: Mat = np.vstack((slopes, level - rows.mean_x @ slopes)) @ rows.to_scores + move
     return model[: len(slopes) + rows.has_intercept].ravel()
