@@ -14,6 +14,11 @@ from dmtl.stats.mixed import scaled_classifier
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
 
+def fit_scaled_modes(x, labels, scales):
+    variances = scaled_classifier._SCORE_VARIANCES
+    return scaled_classifier._fit_models(lambda *rows: [scales], variances, np.ones((1, 3), bool), x, labels)[0]
+
+
 def write_table(folder, classes, offset=0.0, count=1600):
     """Write four tasks whose 60 columns share a few strong factors, which slows down plain gradient steps."""
     rng = np.random.default_rng(0)
@@ -51,9 +56,9 @@ def test_single_precision_leaves_the_cross_validated_ridges_as_they_are(monkeypa
     rng = np.random.default_rng(0)
     x = unit * rng.normal(size=(100, 60))
     labels = np.eye(3)[x[:, :3].argmax(axis=1)]
-    exact_modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
+    exact_modes = fit_scaled_modes(x, labels, 1 / x.std(axis=0))
     monkeypatch.setattr(classifier, "_MANY_PRODUCTS", 0)
-    modes = scaled_classifier._fit_modes(x, labels, 1 / x.std(axis=0))
+    modes = fit_scaled_modes(x, labels, 1 / x.std(axis=0))
     np.testing.assert_allclose(x @ modes[:, :-1], x @ exact_modes[:, :-1], atol=1e-2)
 
 

@@ -5,6 +5,7 @@ import pytest
 from scipy.sparse import csr_array
 from scipy.stats import multivariate_normal
 
+from dmtl.stats.linear import ridge_prior
 from dmtl.stats.linear.posterior import (
     compute_log_evidence,
     compute_log_evidence_at,
@@ -94,3 +95,30 @@ def test_the_ridge_of_a_task_has_the_same_bits_in_any_batch():
 
     for together, alone in zip(fit(sums), fit(sums[3:4]), strict=True):
         assert together[3].tobytes() == alone[0].tobytes()
+
+
+@pytest.mark.parametrize("layout", [np.asarray, csr_array])
+@pytest.mark.parametrize("has_intercept", [True, False])
+@pytest.mark.parametrize("shape", [(30, 6), (6, 20)])
+def test_reweighted_rows_have_the_products_of_rows_with_these_weights(shape, has_intercept, layout):
+    x, weights, _ = draw_rows(shape, has_intercept)
+    weights[0] = 0
+    new_weights = weights * np.linspace(0.1, 3, len(x))
+    gram = CentredRows(layout(x), weights, has_intercept).reweight_gram(new_weights)
+    np.testing.assert_allclose(gram, CentredRows(x, new_weights, has_intercept).gram, atol=1e-9)
+
+
+@pytest.mark.parametrize("best_ratio", [1e-3, 0.3, 200.0])
+def test_the_search_for_a_ratio_finds_its_posterior_mean_without_fitting_all_ratios(best_ratio):
+    ratios = ridge_prior._FITTED_RATIOS
+    fitted_ratios = []
+
+    def fit(ratio, start):
+        fitted_ratios.append(ratio)
+        return np.array([ratio]), -(np.log(ratio / best_ratio) ** 2)
+
+    ratio, (nearest_ratio,) = ridge_prior.search_signal_ratio(fit, np.zeros(1))
+    assert len(fitted_ratios) < 0.7 * len(ratios)
+    (expected_ratio,), _ = ridge_prior.choose_signal_ratios(fit(ratios[None], None)[1], ratios)
+    assert ratio == pytest.approx(expected_ratio, rel=1e-3)
+    assert nearest_ratio == ratios[np.abs(np.log(ratios / ratio)).argmin()]

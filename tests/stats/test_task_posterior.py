@@ -10,6 +10,7 @@ from scipy.sparse import csr_array
 import dmtl
 from dmtl.algorithms._alone import LocalFit, fit_alone
 from dmtl.algorithms.auto.adaptive_gossip.posteriors import make_posterior
+from dmtl.algorithms.auto.empirical_bayes.judging import Judge
 from dmtl.algorithms.wrappers._personalised.nearest_step import estimate_cluster_share, examine_neighbours, find_echoes
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.core.likelihood import LEVEL_VAR
@@ -88,6 +89,19 @@ def test_all_stages_sum_a_rank_s_rows_once_and_decompose_them_once_for_each_set_
     own_scales = [make_task_posterior(task).rows.own_scales * (np.arange(6) > 0) for task in tasks]
     assert [sum(scales == own.tobytes() for _, scales in calls) for own in own_scales] == [1] * 4
     assert sum(scales == (1.0 * (np.arange(6) > 0)).tobytes() for _, scales in calls) == 4
+
+
+@pytest.mark.parametrize("kind", ["numbers", "three"])
+def test_a_judge_leaves_its_sums_and_its_decomposition_to_the_last_step(kind, monkeypatch):
+    task = draw_task(kind)
+    posterior = make_task_posterior(task)
+    counted = Mock(wraps=CentredRows.decompose)
+    monkeypatch.setattr(CentredRows, "decompose", lambda *arguments: counted(*arguments))
+    model, _ = Judge(task, np.zeros(task.dim), posterior=posterior).fit_without_records()
+    assert {call.args[0] for call in counted.call_args_list} == {posterior.rows.centred}
+    counted.reset_mock()
+    OwnRows(task, LocalFit(model, posterior=posterior))
+    counted.assert_not_called()
 
 
 @pytest.mark.parametrize("most_rotated", [0, 200])

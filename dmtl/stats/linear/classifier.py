@@ -9,8 +9,9 @@ class then has the score 0. Rows are the last axis, because sums over classes ar
 
 from __future__ import annotations
 
+from copy import copy
 from functools import cached_property
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Self, cast
 
 import numpy as np
 
@@ -122,6 +123,7 @@ class ClassRows:
     """The likelihood of rows with the ``coordinates`` (k, m), one-hot ``labels`` (c, m) and ``weights`` (m,).
 
     Searches are fastest if the coordinates lie on the rows' principal axes. Scores have the coordinates' precision.
+    For ``find_modes`` without a Hessian, each of the g priors may have ``weights`` (g, m) of its own, as folds do.
     """
 
     def __init__(self, coordinates: Any, labels: Mask | Mat, weights: Vec) -> None:
@@ -133,7 +135,16 @@ class ClassRows:
     @cached_property
     def mean_squares(self) -> Vec:
         """(k,) The weighted mean of each coordinate's squares."""
-        return self.sum_squares(self.weights / self.weights.sum())
+        return self.sum_squares(np.atleast_2d(self.weights).sum(axis=0) / self.weights.sum())
+
+    def _select_priors(self, is_kept: Mask) -> Self:
+        """Return the rows with the weights of only some priors."""
+        if self.weights.ndim == 1:
+            return self
+        rows = copy(self)
+        rows.weights = self.weights[is_kept]
+        rows._row_weights = self._row_weights[is_kept]
+        return rows
 
     def sum_squares(self, weights: Vec) -> Vec:
         """Return the sum (k,) of each coordinate's squares, if the rows have these ``weights`` (m,)."""
@@ -171,19 +182,17 @@ class ClassRows:
             totals += np.exp(-top_scores)
             losses += (top_scores * (1 - self.labels))[..., 0, :]
         odds /= totals
-        return Fit(scores, odds, (losses + np.log(totals[..., 0, :])) @ self.weights)
+        return Fit(scores, odds, np.vecdot(losses + np.log(totals[..., 0, :]), self.weights))
 
     def compute_gradients(self, probabilities: Block) -> Block:
         """Return the gradients (..., c, k) of the misfit where the rows have these ``probabilities`` (..., c, m)."""
-        return self.correlate((probabilities - self.labels) * self._row_weights)
+        return self.correlate((probabilities - self.labels) * self._row_weights[..., None, :])
 
     def compute_curvatures(self, probabilities: Block, changes: Block) -> Vec:
         """Return the second derivatives (...,) of the misfit along ``changes`` (..., c, m) of the scores."""
         products = probabilities * changes
-        curvatures: Vec = (
-            np.einsum("...cm,...cm->...m", products, changes) - products.sum(axis=-2) ** 2
-        ) @ self.weights
-        return np.maximum(curvatures, 0)
+        curvatures = np.einsum("...cm,...cm->...m", products, changes) - products.sum(axis=-2) ** 2
+        return cast(Vec, np.maximum(np.vecdot(curvatures, self.weights), 0))
 
     def factorise_hessian(self, probabilities: Mat) -> tuple[Vec, Mat]:
         """Return the trace (m,) of each row's Hessian in its scores, and their sum (c, c) scaled to the trace 1."""
@@ -242,17 +251,18 @@ class ClassRows:
         points, scores, probabilities = start[None], fit.scores[None], fit.probabilities[None]
         directions = last_gradients = np.zeros_like(modes.points)
         last_squares = np.full(len(costs), np.inf)
+        rows = self
         for _ in range(steps):
-            gradients = self.compute_gradients(probabilities) + precisions * points
+            gradients = rows.compute_gradients(probabilities) + precisions * points
             newton_steps = (
-                hessian.solve(gradients, precisions) if hessian else self._solve(gradients, precisions, probabilities)
+                hessian.solve(gradients, precisions) if hessian else rows._solve(gradients, precisions, probabilities)
             )
             # By Polak and Ribière, whose rule restarts a search that has stalled.
             momenta = np.maximum(_multiply(newton_steps, gradients - last_gradients) / last_squares, 0)
             directions = newton_steps + momenta[:, None, None] * directions
             last_gradients, last_squares = gradients, _multiply(newton_steps, gradients) + _TINY
-            changes = self.score(directions)
-            curvatures = self.compute_curvatures(probabilities, changes) + _multiply(
+            changes = rows.score(directions)
+            curvatures = rows.compute_curvatures(probabilities, changes) + _multiply(
                 precisions * directions, directions
             )
             slopes = _multiply(gradients, directions)
@@ -260,7 +270,7 @@ class ClassRows:
             tolerances = tolerance * np.maximum(costs / _LARGE_COST, 1)
             for shortenings in range(_SHORTENINGS + 2):
                 new_points = points - lengths[:, None, None] * directions
-                fit = self.assess(scores - lengths.astype(changes.dtype)[:, None, None] * changes)
+                fit = rows.assess(scores - lengths.astype(changes.dtype)[:, None, None] * changes)
                 new_costs = fit.misfits + _multiply(precisions * new_points, new_points) / 2
                 is_too_long = new_costs > costs - _SUFFICIENT_GAIN * lengths * slopes + tolerances / 2
                 if not is_too_long.any():
@@ -276,11 +286,12 @@ class ClassRows:
                 arrays: tuple[Any, ...] = indices, points, scores, probabilities, costs, precisions
                 indices, points, scores, probabilities, costs, precisions = (array[is_open] for array in arrays)
                 directions, last_gradients, last_squares = (a[is_open] for a in (directions, gradients, last_squares))
+                rows = rows._select_priors(is_open)
         return modes
 
     def _solve(self, gradients: Block, precisions: Block, probabilities: Block) -> Block:
         """Return Newton's steps if all rows had the mean curvature of each class. They sum to 0 over the classes."""
-        curvatures = (probabilities - probabilities * probabilities) @ self._row_weights
+        curvatures = ((probabilities - probabilities * probabilities) @ self._row_weights[..., None])[..., 0]
         variances = 1 / (precisions + curvatures[..., None] * self.mean_squares)
         steps: Block = variances * gradients
         if len(self.labels) > 1:
@@ -321,6 +332,7 @@ def fit_classifiers(
     offsets: Mat | None = None,
     tolerance: float | None = None,
     centred: CentredRows | None = None,
+    is_fitted: Mask | None = None,
 ) -> Block:
     """Return the modes (g, p + 1, c) of the classifier of dense or sparse rows ``x`` (m, p), under g priors around 0.
 
@@ -329,6 +341,7 @@ def fit_classifiers(
     without one the intercept, which comes last, is 0. ``offsets`` (m, c) are added to the scores. If they have a single
     column, so have the modes, which then give the log odds of the second class. The ``tolerance`` is that of
     ``find_modes``. A caller that has the ``centred`` rows already spares the sums of their products.
+    With a mask ``is_fitted`` (g, m), each prior gets only some rows, but all share one decomposition and one mean row.
     """
     scores = np.zeros(labels.shape) if offsets is None else offsets
     weights = labels.sum(axis=1)
@@ -336,6 +349,8 @@ def fit_classifiers(
     centred = centred or CentredRows(x, weights, level_variance > 0)
     centre = centred.mean
     level = np.full((1, len(weights)), np.sqrt(level_variance))
+    if is_fitted is not None:
+        weights = weights * is_fitted
     if isinstance(x, np.ndarray):
         dtype = choose_precision(len(x), min(x.shape), scores.shape[1])
         coordinates, spectrum = centred.rotate_to_axes(scales, dtype)

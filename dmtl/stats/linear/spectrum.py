@@ -102,6 +102,7 @@ class CentredRows:
         self.weights = weights
         self._roots = np.sqrt(weights)
         self._has_intercept = has_intercept
+        self._shares = has_intercept * weights / weights.sum()
         self.mean: Vec = has_intercept * (x.T @ weights) / weights.sum()
 
     @property
@@ -117,7 +118,7 @@ class CentredRows:
             blocks = ((x[rows] - self.mean) * self._roots[rows, None] for rows in split_rows(x))
             return sum(z @ z.T if self._is_wide else z.T @ z for z in blocks)
         if self._is_wide:
-            return _centre_kernel((x @ x.T).toarray(), self.weights, self._has_intercept)
+            return self.centre(self.centre((x @ x.T).toarray()).T)
         return ((x.T * self.weights) @ x).toarray() - self.weights.sum() * np.outer(self.mean, self.mean)
 
     @cached_property
@@ -144,15 +145,25 @@ class CentredRows:
 
     def reweight_gram(self, weights: Vec) -> Mat:
         """Return the ``gram`` for other ``weights`` (m,) of the rows that have one. Wide rows are not read again."""
+        rows = CentredRows(self._x, weights, self._has_intercept)
         if not self._is_wide:
-            return np.asarray(CentredRows(self._x, weights, self._has_intercept).gram)
-        kernel = self.gram * np.outer(self._inverse_roots, self._inverse_roots)
-        return _centre_kernel(kernel, weights, self._has_intercept)
+            return np.asarray(rows.gram)
+        return rows.centre(rows.centre(self.gram * np.outer(self._inverse_roots, self._inverse_roots)).T)
+
+    def centre(self, columns: Mat) -> Mat:
+        """Return C ``columns`` (m, k), for the matrix C (m, m) that centres and weights the rows, so that Z = CX."""
+        return self._roots[:, None] * (columns - self._shares @ columns)
+
+    def centre_transposed(self, columns: Mat) -> Mat:
+        """Return C' ``columns`` (m, k)."""
+        weighted_columns = self._roots[:, None] * columns
+        return np.asarray(weighted_columns - self._shares[:, None] * weighted_columns.sum(axis=0))
 
     def rotate(self, basis: Mat, dtype: DTypeLike = np.float64) -> Mat:
         """Return the products (r, m) of a ``basis`` (r, p) with the centred rows, without their weights."""
         if isinstance(self._x, np.ndarray):
-            return np.asarray(basis.astype(dtype) @ (self._x - self.mean).astype(dtype, copy=False).T)
+            centred_x = np.subtract(self._x, self.mean, out=np.empty_like(self._x, dtype))
+            return np.asarray(basis.astype(dtype) @ centred_x.T)
         return np.asarray(basis @ self._x.T - (basis @ self.mean)[:, None], dtype)
 
     def project(self, basis: Mat) -> Mat:
@@ -172,22 +183,27 @@ class CentredRows:
     def decompose(self, targets: Vec, scales: Vec | None = None) -> Spectrum:
         """Return the spanned axes for centred ``targets`` (m,), with the columns times ``scales`` (p,), if given."""
         y = self._roots * targets
-        if self._is_wide:
-            rows = self if scales is None else CentredRows(self._x * scales, self.weights, self._has_intercept)
-            return Spectrum.from_kernel(rows.gram, y, rows._combine, self._estimate_rounding(rows.gram, rows.mean))
         scales = np.ones(len(self.mean)) if scales is None else scales
+        if self._is_wide and isinstance(self._x, np.ndarray):
+            z = self._x - self.mean
+            z *= scales
+            z *= self._roots[:, None]
+            kernel = z @ z.T
+            return Spectrum.from_kernel(kernel, y, z.__rmatmul__, self._estimate_rounding(kernel, scales))
+        if self._is_wide:
+            rows = CentredRows(self._x * scales, self.weights, self._has_intercept)
+            return Spectrum.from_kernel(rows.gram, y, rows._combine, self._estimate_rounding(rows.gram, scales))
         is_used = scales != 0
         gram = (self.gram * np.outer(scales, scales))[is_used][:, is_used]
-        rounding = self._estimate_rounding(gram, self.mean * scales)
-        sums = gram, (self._combine(y) * scales)[is_used], y @ y
-        spectrum = Spectrum.from_products(*sums, rounding, len(y) - self._has_intercept).drop_null_axes()
+        sums = gram, (self._combine(y) * scales)[is_used], y @ y, self._estimate_rounding(gram, scales)
+        spectrum = Spectrum.from_products(*sums, len(y) - self._has_intercept).drop_null_axes()
         axes = np.zeros((len(spectrum.values), len(scales)))
         axes[:, is_used] = spectrum.vectors
         return spectrum._replace(vectors=axes)
 
-    def _estimate_rounding(self, gram: Mat, mean: Vec) -> float:
-        """Return the rounding error of an eigenvalue. That of sparse rows grows with their ``mean``."""
-        offset = 0.0 if isinstance(self._x, np.ndarray) else self.weights.sum() * (mean @ mean)
+    def _estimate_rounding(self, gram: Mat, scales: Vec) -> float:
+        """Return the rounding error of an eigenvalue of a ``gram`` with these ``scales``. Sparse rows have more."""
+        offset = 0.0 if isinstance(self._x, np.ndarray) else self.weights.sum() * (self.mean**2 @ scales**2)
         return CANCELLATION_TOLERANCE * float(gram.trace() + offset)
 
     def rotate_to_axes(self, scales: Vec, dtype: DTypeLike) -> tuple[Mat, Spectrum]:
@@ -209,14 +225,6 @@ def find_own_scales(variances: Mat) -> Mat:
     sorted_variances = np.sort(np.where(is_varying, variances, np.inf), axis=1)
     medians = np.take_along_axis(sorted_variances, (is_varying.sum(axis=1, keepdims=True) - 1) // 2, axis=1)
     return np.sqrt(np.where(is_varying, np.clip(medians, variances, CHANCE_FACTOR**2 * variances), 1.0))
-
-
-def _centre_kernel(kernel: Mat, weights: Vec, has_intercept: bool) -> Mat:
-    """Return ZZ' (m, m) for these row ``weights``, given the ``kernel`` XX' of the rows around any centre."""
-    shares = has_intercept * weights / weights.sum()
-    products = kernel @ shares
-    roots = np.sqrt(weights)
-    return np.asarray((kernel - products - (products - products @ shares)[:, None]) * np.outer(roots, roots))
 
 
 def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:

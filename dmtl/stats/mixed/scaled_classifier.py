@@ -19,7 +19,7 @@ mislead both the scales and the folds, so a task with such groups gets no candid
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -31,7 +31,7 @@ from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.likelihood import LEVEL_VAR
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
-from dmtl.stats.linear.spectrum import find_own_scales
+from dmtl.stats.linear.spectrum import CentredRows, find_own_scales
 from dmtl.stats.mixed.likelihoods import make_class_contrasts
 from dmtl.stats.mixed.summary import Design
 
@@ -65,6 +65,8 @@ _MAX_ROWS_PER_PARAMETER = 20
 """With more rows the prior hardly matters."""
 _MAX_ENTRIES = 2**21
 """The size of the largest table that gets the candidate, which needs dense copies of it."""
+_ListScales = Callable[[Mat, Mat], Sequence[Vec]]
+"""A function from rows and their labels to several sets of scales (p,)."""
 
 
 class Candidates(NamedTuple):
@@ -111,16 +113,7 @@ def fit_candidates(rows: Observations, design: Design, size: int) -> Candidates:
         proposals = (plain_scales, True), (separating_scales, has_scaled), (units * (plain_scales > 0), has_units)
         return [scales for scales, is_used in proposals if is_used]
 
-    def fit_models(is_wanted: Mask, x: Mat, labels: Mat, tolerance: float | None = None) -> Block:
-        """Return a model for each of the scales and variances, which is 0 unless it ``is_wanted``."""
-        models = np.zeros((*is_wanted.shape, x.shape[1] + 1, labels.shape[1]))
-        for index, scales in enumerate(list_scales(x, labels)):
-            if is_wanted[index].any():
-                models[index, is_wanted[index]] = _fit_modes(x, labels, scales, variances[is_wanted[index]], tolerance)
-        return models
-
-    is_racing = np.ones((1 + has_scaled + has_units, len(variances)), bool)
-    losses = cross_validate(partial(fit_models, is_racing, tolerance=_FOLD_TOLERANCE), x, labels, is_racing)
+    losses = _race(list_scales, 1 + has_scaled + has_units, variances, x, labels)
     if not has_scaled and losses[1].min() > losses[0, 0] - _MIN_GAIN:
         return Candidates()
     shares = weigh_by_losses(losses.ravel()).reshape(losses.shape)
@@ -128,7 +121,7 @@ def fit_candidates(rows: Observations, design: Design, size: int) -> Candidates:
     shares /= shares.sum()
     rival_share = float(shares[0].sum())
     shares[0] = 0
-    candidate: Mat = np.tensordot(shares, fit_models(shares > 0, x, labels), 2)
+    candidate: Mat = np.tensordot(shares, _fit_models(list_scales, variances, shares > 0, x, labels), 2)
     if rows.family == "bernoulli":
         candidate = np.diff(candidate)
     elif candidate.size > size:
@@ -187,9 +180,16 @@ def _propose_scales(x: Mat, labels: Mat) -> tuple[Vec, Vec]:
     return inverse_scales * np.sqrt(1 + _MIN_BETWEEN_SHARE - within_shares) / within_shares, inverse_scales
 
 
-def fit_both_classifiers(x: Mat, labels: Mat) -> Block:
-    """Return the models (2, g, p + 1, classes) of the candidate and of a plain ridge, for all ``_SCORE_VARIANCES``."""
-    return np.array([_fit_modes(x, labels, scales, tolerance=_FOLD_TOLERANCE) for scales in _propose_scales(x, labels)])
+def find_loss_alone(x: Mat, labels: Mat) -> float:
+    """Return the least held-out log loss of the scaled classifier and of a plain ridge."""
+    return float(_race(_propose_scales, 2, _SCORE_VARIANCES, x, labels).min())
+
+
+def _race(list_scales: _ListScales, count: int, variances: Vec, x: Mat, labels: Mat) -> Mat:
+    """Return the held-out log losses (``count``, g) of that many sets of scales, each with the g ``variances``."""
+    is_racing = np.ones((count, len(variances)), bool)
+    fit = partial(_fit_models, list_scales, variances, is_racing, tolerance=_FOLD_TOLERANCE)
+    return cross_validate(fit, x, labels, is_racing)
 
 
 def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat, is_racing: Mask | None = None) -> Mat:
@@ -198,15 +198,9 @@ def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat, is_rac
     A model that falls far behind is cleared in the mask ``is_racing`` (...), so that ``fit`` may leave it out. It then
     keeps its lag per row behind the leader.
     """
-    folds = _assign_folds(x, labels.argmax(axis=1))
     losses: Mat = np.zeros(())
-    for fold in range(FOLDS):
-        is_held_out = folds == fold
-        models = fit(x[~is_held_out], labels[~is_held_out])
-        scores = x[is_held_out] @ models[..., :-1, :] + models[..., -1:, :]
-        scores -= scores.max(axis=-1, keepdims=True)
-        surprises = np.log(np.exp(scores).sum(axis=-1, keepdims=True)) - scores
-        fold_losses = (surprises * labels[is_held_out]).sum(axis=(-2, -1))
+    for fold, is_held_out in enumerate(list_folds(x, labels)):
+        fold_losses = compute_losses(fit(x[~is_held_out], labels[~is_held_out]), x[is_held_out], labels[is_held_out])
         if is_racing is not None and fold:
             leader = np.where(is_racing, losses, np.inf).argmin()
             lagging_losses = fold_losses.flat[leader] + (losses - losses.flat[leader]) / fold
@@ -214,9 +208,21 @@ def cross_validate(fit: Callable[[Mat, Mat], Block], x: Mat, labels: Mat, is_rac
         losses = losses + fold_losses
         if is_racing is not None:
             is_racing &= losses <= losses[is_racing].min() + _MAX_LAG * labels.sum() / np.count_nonzero(labels)
-        if (folds <= fold).sum() >= _ENOUGH_VALIDATED_ROWS:
-            break
     return losses
+
+
+def compute_losses(models: Block, x: Mat, labels: Mat) -> Mat:
+    """Return the summed log losses (...) of ``models`` (..., p + 1, classes) on some rows."""
+    scores = x @ models[..., :-1, :] + models[..., -1:, :]
+    scores -= scores.max(axis=-1, keepdims=True)
+    losses: Mat = ((np.log(np.exp(scores).sum(axis=-1, keepdims=True)) - scores) * labels).sum(axis=(-2, -1))
+    return losses
+
+
+def list_folds(x: Mat, labels: Mat) -> Mask:
+    """Return the masks (f, m) of the held-out rows, for as many folds as it takes to validate enough rows."""
+    is_held_out: Mask = _assign_folds(x, labels.argmax(axis=1)) == np.arange(FOLDS)[:, None]
+    return is_held_out[: 1 + np.count_nonzero(is_held_out.sum(axis=1).cumsum() < _ENOUGH_VALIDATED_ROWS)]
 
 
 def _assign_folds(x: Mat, classes: NDArray[np.intp]) -> NDArray[np.intp]:
@@ -240,10 +246,16 @@ def _assign_folds(x: Mat, classes: NDArray[np.intp]) -> NDArray[np.intp]:
     return folds
 
 
-def _fit_modes(
-    x: Mat, labels: Mat, scales: Vec, variances: Vec = _SCORE_VARIANCES, tolerance: float | None = None
+def _fit_models(
+    list_scales: _ListScales, variances: Vec, is_wanted: Mask, x: Mat, labels: Mat, tolerance: float | None = None
 ) -> Block:
-    """Return the posterior modes (g, p + 1, classes) of a softmax model, for g ``variances`` of the scores."""
-    shares = labels.sum(axis=1) / labels.sum()
-    spread = shares @ np.square((x - shares @ x) * scales).sum(axis=1)
-    return fit_classifiers(x, labels, scales, variances / (spread or 1.0), LEVEL_VAR, tolerance=tolerance)
+    """Return a mode (p + 1, classes) for each of the scales and ``variances`` of a score, or 0 unless it is wanted."""
+    models = np.zeros((*is_wanted.shape, x.shape[1] + 1, labels.shape[1]))
+    centred = CentredRows(x, labels.sum(axis=1), has_intercept=True)
+    for index, scales in enumerate(list_scales(x, labels)):
+        if is_wanted[index].any():
+            slope_variances = variances[is_wanted[index]] / (centred.column_squares @ scales**2 / labels.sum() or 1.0)
+            models[index, is_wanted[index]] = fit_classifiers(
+                x, labels, scales, slope_variances, LEVEL_VAR, tolerance=tolerance, centred=centred
+            )
+    return models

@@ -8,13 +8,12 @@ model cannot be refitted without a fold. The best of the unwidened prior and of 
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import numpy as np
 
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.mixed import scaled_classifier as scaled
 
@@ -42,22 +41,33 @@ def fit_wider_priors(rows: Observations, mean: Mat, variances: Vec, needs_gain: 
     x: Any = rows.x[:, :-1]
     x = x if isinstance(x, np.ndarray) else x.toarray()
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Byzantine ranks can make the prior extreme.
-        fit = partial(_fit_widths, mean, np.sqrt(variances))
         unit = rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
-        losses = unit * scaled.cross_validate(fit, x, labels)
+        losses = unit * _cross_validate_widths(mean, variances, x, labels)
         discount = np.exp((losses.min() - losses[0]) / 2) if needs_gain else 0.0
         losses[0] -= _LEAD
         if (1 - discount) * (1 - scaled.weigh_by_losses(losses)[0]) < scaled.MIN_SHARE:
             return 0.0, mean  # Learning alone could only lower this share.
-        losses[0] = min(losses[0], unit * scaled.cross_validate(scaled.fit_both_classifiers, x, labels).min() - _LEAD)
-        model = np.tensordot(scaled.weigh_by_losses(losses[1:]), fit(x, labels)[1:], 1)
+        losses[0] = min(losses[0], unit * scaled.find_loss_alone(x, labels) - _LEAD)
+        model = np.tensordot(
+            scaled.weigh_by_losses(losses[1:]), _fit_around(mean, variances, _WIDTHS[1:], x, labels), 1
+        )
         if np.isfinite(losses.sum() + model.sum()):
             return float((1 - discount) * (1 - scaled.weigh_by_losses(losses)[0])), model
     return 0.0, mean
 
 
-def _fit_widths(mean: Mat, deviations: Vec, x: Mat, labels: Mat) -> Block:
-    """Return the modes (g, q, classes) under the priors N(``mean``, width ``deviations``^2) of all ``_WIDTHS``."""
+def _cross_validate_widths(mean: Mat, variances: Vec, x: Mat, labels: Mat) -> Vec:
+    """Return the held-out log losses of the ``_WIDTHS``. No row changes the prior, so one search fits all folds."""
+    folds = scaled.list_folds(x, labels)
+    modes = _fit_around(mean, variances, np.tile(_WIDTHS, len(folds)), x, labels, ~folds.repeat(len(_WIDTHS), axis=0))
+    fold_modes = zip(folds, np.split(modes, len(folds)), strict=True)
+    losses: Vec = np.sum([scaled.compute_losses(models, x[rows], labels[rows]) for rows, models in fold_modes], axis=0)
+    return losses
+
+
+def _fit_around(mean: Mat, variances: Vec, widths: Vec, x: Mat, labels: Mat, is_fitted: Mask | None = None) -> Block:
+    """Return the modes (g, q, classes) under the priors N(``mean``, width ``variances``) of the ``widths`` (g,)."""
     x = np.column_stack((x, np.ones(len(x))))
-    modes: Block = mean + fit_classifiers(x, labels, deviations, _WIDTHS, offsets=x @ mean)[:, :-1]
+    moves = fit_classifiers(x, labels, np.sqrt(variances), widths, offsets=x @ mean, is_fitted=is_fitted)
+    modes: Block = mean + moves[:, :-1]
     return modes

@@ -61,7 +61,8 @@ def make_learners(method, tasks):
     first = np.array([learning.make_first_record(Form(method), task, task.alone()[0]) for task in tasks])
     info = make_graph_info(nx.cycle_graph(len(tasks)))
     return [
-        learning.Learner(Form(method), info, np.arange(len(tasks)), first, *pair) for pair in enumerate(tasks)
+        learning.Learner(Form(method), info, np.arange(len(tasks)), first, index, task, task.alone()[0])
+        for index, task in enumerate(tasks)
     ], first.copy()
 
 
@@ -146,9 +147,9 @@ def test_an_echo_in_every_later_record_moves_a_model_only_by_its_stake():
     (learner, *_), latest = make_learners(TraceNorm(), tasks)
     alone = tasks[0].alone()[0]
     latest[:] = tasks[0].prox(np.random.default_rng(0).normal(0, 3, 21), 1e-2)[:-1]
-    proposal, vote = learner.fit_sealed_priors(alone)
+    proposal, vote = learner.fit_sealed_priors()
     measure = evidence.OwnRows(tasks[0], alone).measure
-    move = learner.compute_final_model(latest, alone, proposal, vote, 1.0) - proposal
+    move = learner.compute_final_model(latest, proposal, vote, 1.0) - proposal
     assert measure(move) == pytest.approx(RISKED_SHARE * measure(proposal - alone))
 
 

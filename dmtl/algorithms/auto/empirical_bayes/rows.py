@@ -33,25 +33,6 @@ _CHUNK_COLUMNS = 512
 """The number of columns that are made dense at a time."""
 
 
-class Centring(NamedTuple):
-    """The matrix (n, n) that centres rows and multiplies them by the roots of their weights, in time linear in n."""
-
-    roots: Mat
-    """(n, 1)"""
-    shares: Vec
-    """(n,) The share of each row in the mean, or 0 without an intercept."""
-
-    def multiply(self, columns: Mat) -> Mat:
-        """Return the matrix times ``columns`` (n, k)."""
-        return self.roots * (columns - self.shares @ columns)
-
-    def multiply_transposed(self, columns: Mat) -> Mat:
-        """Return the transposed matrix times ``columns`` (n, k)."""
-        weighted_columns = self.roots * columns
-        products: Mat = weighted_columns - self.shares[:, None] * weighted_columns.sum(axis=0)
-        return products
-
-
 class Rows(NamedTuple):
     """The regression problem y = left x w + noise.
 
@@ -60,8 +41,8 @@ class Rows(NamedTuple):
 
     x: Any
     """(n, p)"""
-    left: Centring | None
-    """The weighting and centring matrix, or None for a dense ``x``, which is already multiplied by it."""
+    left: CentredRows | None
+    """The rows whose ``centre`` is that matrix, or None for a dense ``x``, which is already multiplied by it."""
     y: Mat
     """(n, c)"""
     outside: float
@@ -108,7 +89,7 @@ class Rows(NamedTuple):
         return self._weight_and_centre(self.x @ slopes if columns is None else self._select_columns(columns) @ slopes)
 
     def _weight_and_centre(self, scores: Mat) -> Mat:
-        return scores if self.left is None else self.left.multiply(scores)
+        return scores if self.left is None else self.left.centre(scores)
 
     def _select_columns(self, columns: NDArray[np.intp]) -> Any:
         """Return some columns of ``x``, without a copy if they are all."""
@@ -125,7 +106,7 @@ class Rows(NamedTuple):
         if self.left is None:  # For few residuals, vector products take half the time of a matrix product.
             products: Mat = (residuals.T.copy()[:, None] @ self.x)[:, 0].T
         else:
-            products = self.x.T @ self.left.multiply_transposed(residuals)
+            products = self.x.T @ self.left.centre_transposed(residuals)
         return products
 
     def take(self, columns: NDArray[np.intp]) -> Mat:
@@ -203,7 +184,7 @@ class Rows(NamedTuple):
     def _compute_quadratic_forms(self, matrix: Mat, columns: NDArray[np.intp]) -> Vec:
         """Return z'Az (k,) for each of k weighted and centred ``columns`` z, and a symmetric ``matrix`` A (n, n)."""
         if self.left is not None:
-            matrix = np.ascontiguousarray(self.left.multiply_transposed(self.left.multiply_transposed(matrix).T))
+            matrix = np.ascontiguousarray(self.left.centre_transposed(self.left.centre_transposed(matrix).T))
         forms = np.empty(len(columns))
         for start in range(0, len(columns), _CHUNK_COLUMNS):
             chunk = slice(start, start + _CHUNK_COLUMNS)
@@ -268,8 +249,7 @@ def build_least_squares_rows(task: Likelihood, local_model: Vec, posterior: Task
     sums = posterior.rows
     has_intercept = sums.has_level
     weight_factor = weights.sum() / sums.weights.sum()
-    weight_shares = has_intercept * weights / weights.sum()
-    mean_y = weight_shares @ y
+    mean_y = has_intercept * weights / weights.sum() @ y
     weight_roots = np.sqrt(weights)[:, None]
     y = (y - mean_y) * weight_roots * (np.ptp(y) > 0 or not has_intercept)
     dof = len(y) - has_intercept
@@ -297,7 +277,7 @@ def build_least_squares_rows(task: Likelihood, local_model: Vec, posterior: Task
     if len(y) <= len(squares):
         if not is_sparse(x):
             return Rows(np.asfortranarray(weight_roots * x), None, y, 0.0, *common_fields)
-        return Rows(x, Centring(weight_roots, weight_shares), y, 0.0, *common_fields)
+        return Rows(x, CentredRows(x, weights, has_intercept), y, 0.0, *common_fields)
     scales = posterior.standardised.scales
     spectrum = posterior.standardised.spectrum.drop_null_axes()
     deviations = np.sqrt(weight_factor * spectrum.values)[:, None]

@@ -18,6 +18,11 @@ from dmtl.stats.mixed.summary import Design
 from dmtl.tasks import Logistic, Softmax
 
 
+def fit_scaled_modes(x, labels, scales):
+    variances = scaled_classifier._SCORE_VARIANCES
+    return scaled_classifier._fit_models(lambda *rows: [scales], variances, np.ones((1, 3), bool), x, labels)[0]
+
+
 def draw_sensors(seed, count, features, classes, noise=0.1):
     """Return rows whose first six features have only this noise within a class, and their labels."""
     rng = np.random.default_rng(seed)
@@ -37,8 +42,7 @@ def mix_with_zero(x, y, layout=np.asarray, **fields):
 def test_cross_validation_finds_no_signal_in_noise():
     """Scales from all rows would favour the features that happen to separate the held-out rows too."""
     x = np.random.default_rng(0).normal(size=(30, 1000))
-    losses = scaled_classifier.cross_validate(scaled_classifier.fit_both_classifiers, x, np.eye(2)[np.arange(30) % 2])
-    assert losses.min() > 0.9 * 30 * np.log(2)
+    assert scaled_classifier.find_loss_alone(x, np.eye(2)[np.arange(30) % 2]) > 0.9 * 30 * np.log(2)
 
 
 @pytest.mark.parametrize(("features", "classes"), [(30, 2), (30, 5), (120, 5)])
@@ -64,7 +68,7 @@ def test_the_steps_approach_the_posterior_mode_of_weighted_rows(features, monkey
     x, y = draw_sensors(0, 15, features, 3, noise=2.0)
     weights = np.linspace(0.5, 3, 15)
     scales = np.linspace(0.2, 2, features)
-    model = scaled_classifier._fit_modes(x, weights[:, None] * np.eye(3)[y], scales)[0]
+    model = fit_scaled_modes(x, weights[:, None] * np.eye(3)[y], scales)[0]
     centre = np.average(x, axis=0, weights=weights)
     spread = np.average((x - centre) ** 2, axis=0, weights=weights) @ scales**2
     variances = scaled_classifier._SCORE_VARIANCES[0] * scales**2 / spread
@@ -86,7 +90,7 @@ def test_cross_validation_rejects_scales_that_hide_a_needed_feature():
     x = np.column_stack((y[:, None] + 0.4 * noise, noise))
     labels = np.eye(3)[y]
     scales, _ = scaled_classifier._propose_scales(x, labels)
-    flattest_candidate = scaled_classifier._fit_modes(x, labels, scales)[0]
+    flattest_candidate = fit_scaled_modes(x, labels, scales)[0]
     assert 0 < np.linalg.norm(mix_with_zero(x, y)) < 0.5 * np.linalg.norm(flattest_candidate)
 
 

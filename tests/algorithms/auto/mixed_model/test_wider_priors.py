@@ -1,6 +1,8 @@
 """The last step of classifiers, in which cross-validation may choose a wider prior."""
 
+from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -69,10 +71,8 @@ def test_a_wider_prior_needs_a_lead():
 
 
 def test_a_small_gain_counts_by_its_tempered_likelihood_ratio(monkeypatch):
-    def cross_validate(fit, x, labels):
-        return np.array([10.0, 8.0, 9.0, 9.0, 9.0] if fit != scaled_classifier.fit_both_classifiers else [20.0])
-
-    monkeypatch.setattr(scaled_classifier, "cross_validate", cross_validate)
+    monkeypatch.setattr(_wider_priors, "_cross_validate_widths", lambda *given: np.array([10.0, 8.0, 9.0, 9.0, 9.0]))
+    monkeypatch.setattr(scaled_classifier, "find_loss_alone", lambda x, labels: 20.0)
     full, discounted = (fit_wider_priors(draw_task(40), MEAN, VARIANCES, needs_gain)[0] for needs_gain in (False, True))
     assert discounted / full == pytest.approx(1 - np.exp(-1))
 
@@ -92,7 +92,7 @@ def test_the_fits_are_posterior_modes(monkeypatch):
     monkeypatch.setattr("dmtl.stats.linear.classifier._TOLERANCE", 1e-12)
     rows = draw_task(30)
     labels = np.eye(3)[rows.y]
-    modes = _wider_priors._fit_widths(MEAN, np.sqrt(VARIANCES) / 10, rows.x[:, :-1], labels)
+    modes = _wider_priors._fit_around(MEAN, VARIANCES / 100, _wider_priors._WIDTHS, rows.x[:, :-1], labels)
     for width, mode in zip([1, 4, 16, 64, 256], modes, strict=True):
         gradient = rows.x.T @ (labels - softmax(rows.x @ mode, axis=1))
         np.testing.assert_allclose(mode - MEAN, width * VARIANCES[:, None] / 100 * gradient, atol=1e-3)
@@ -100,10 +100,23 @@ def test_the_fits_are_posterior_modes(monkeypatch):
 
 def test_the_default_steps_come_close_to_the_modes(monkeypatch):
     rows = draw_task(60)
-    arguments = MEAN, np.sqrt(VARIANCES), rows.x[:, :-1], np.eye(3)[rows.y]
-    modes = _wider_priors._fit_widths(*arguments)
+    arguments = MEAN, VARIANCES, _wider_priors._WIDTHS, rows.x[:, :-1], np.eye(3)[rows.y]
+    modes = _wider_priors._fit_around(*arguments)
     monkeypatch.setattr("dmtl.stats.linear.classifier._TOLERANCE", 1e-12)
-    assert np.linalg.norm(modes - (exact := _wider_priors._fit_widths(*arguments))) < np.linalg.norm(exact - MEAN) / 200
+    assert np.linalg.norm(modes - (exact := _wider_priors._fit_around(*arguments))) < np.linalg.norm(exact - MEAN) / 200
+
+
+@pytest.mark.parametrize("count", [12, 60, 600])
+def test_one_search_gives_the_losses_of_folds_that_are_fitted_separately(count, monkeypatch):
+    monkeypatch.setattr("dmtl.stats.linear.classifier._TOLERANCE", 1e-12)
+    rows = draw_task(count)
+    x, labels = rows.x[:, :-1], np.linspace(0.5, 2, count)[:, None] * np.eye(3)[rows.y]
+    fit = partial(_wider_priors._fit_around, MEAN, VARIANCES / 10, _wider_priors._WIDTHS)
+    expected_losses = scaled_classifier.cross_validate(fit, x, labels)
+    monkeypatch.setattr(np.linalg, "eigh", Mock(wraps=np.linalg.eigh))
+    losses = _wider_priors._cross_validate_widths(MEAN, VARIANCES / 10, x, labels)
+    np.testing.assert_allclose(losses, expected_losses, rtol=1e-3)
+    assert np.linalg.eigh.call_count == 1
 
 
 def test_a_failed_decomposition_leaves_the_step_out(monkeypatch):
@@ -118,12 +131,9 @@ def test_sparse_rows_give_the_same_result():
 
 
 def test_heavy_rows_are_no_more_evidence(monkeypatch):
-    def cross_validate(fit, x, labels):
-        return labels.sum() * np.array(
-            [0.5, 0.4, 0.5, 0.6, 0.7] if fit != scaled_classifier.fit_both_classifiers else [1]
-        )
-
-    monkeypatch.setattr(scaled_classifier, "cross_validate", cross_validate)
+    losses = np.array([0.5, 0.4, 0.5, 0.6, 0.7])
+    monkeypatch.setattr(_wider_priors, "_cross_validate_widths", lambda *given: given[-1].sum() * losses)
+    monkeypatch.setattr(scaled_classifier, "find_loss_alone", lambda x, labels: labels.sum())
     rows = draw_task(40)
     light, heavy = (fit_wider_priors(rows._replace(weights=w * rows.weights), MEAN, VARIANCES)[0] for w in (1, 50))
     assert light == pytest.approx(heavy)
