@@ -354,19 +354,17 @@ def fit_classifiers(
     if isinstance(x, np.ndarray):
         dtype = choose_precision(len(x), min(x.shape), scores.shape[1])
         coordinates, spectrum = centred.rotate_to_axes(scales, dtype)
-        to_slopes = spectrum.to_slopes
         rows = ClassRows(np.vstack((coordinates, level), dtype=dtype), is_label, weights)
     else:
         from scipy.sparse import csr_array, vstack
 
         coordinates = vstack((csr_array((x * scales).T), csr_array(level)), format="csr", dtype=np.float64)
         rows = _SparseClassRows(coordinates, np.append(centre * scales, 0), is_label, weights)
-        to_slopes = np.asarray
     start = np.zeros((scores.shape[1], rows.coordinates.shape[0]))
     precisions = np.ones((len(variances), 1, start.shape[1]))
     precisions[..., :-1] = 1 / variances[:, None, None]
     points = rows.find_modes(
         start, rows.assess(np.ascontiguousarray(scores.T, rows.labels.dtype)), precisions, tolerance=tolerance
     ).points
-    slopes = scales * to_slopes(points[..., :-1])
+    slopes = scales * (spectrum.to_slopes(points[..., :-1]) if isinstance(x, np.ndarray) else points[..., :-1])
     return cast(Block, np.concatenate((slopes, level[0, 0] * points[..., -1:] - slopes @ centre[:, None]), axis=-1).mT)

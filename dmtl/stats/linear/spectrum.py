@@ -152,7 +152,7 @@ class CentredRows:
 
     def centre(self, columns: Mat) -> Mat:
         """Return C ``columns`` (m, k), for the matrix C (m, m) that centres and weights the rows, so that Z = CX."""
-        return self._roots[:, None] * (columns - self._shares @ columns)
+        return np.asarray(self._roots[:, None] * (columns - self._shares @ columns))
 
     def centre_transposed(self, columns: Mat) -> Mat:
         """Return C' ``columns`` (m, k)."""
