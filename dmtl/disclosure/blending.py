@@ -8,6 +8,9 @@ the columns stay as they are, and least squares stays unbiased. Taking units out
 A cell is also large enough that no unit dominates its mean by having most of its rows. A unit that dominates a sum
 by an extreme number is exposed too; see ``dominance``.
 
+Rare values, extreme features and extreme targets get separate cells. Extreme rows often have large errors. The slope of
+a rare column in their cell would absorb these, and the site would be certain of that false slope.
+
 At a small site that can take most units. It then leaves out the columns in which the fewest units stand out, by making
 them constant, until the rest can be hidden. This always ends: without any column, no feature is sent.
 """
@@ -32,6 +35,10 @@ from dmtl.disclosure.exposure import (
     mark_deviations,
     number_units,
 )
+
+_UNCHANGED = 0
+_REASONS = _EXPOSED, _EXTREME_FEATURE, _EXTREME_TARGET = 1, 2, 3
+"""The reasons for which a unit, or the one that it accompanies, is blended."""
 
 
 class BlendedRows(NamedTuple):
@@ -62,14 +69,15 @@ def blend_exposed_rows(
     order = rng.permutation(units.max(initial=-1) + 1)
     is_left_out = np.zeros(x.shape[1], np.bool_)
     # Leaving out columns does not spare the units that have a rare target.
-    has_rare_target = _choose_units(targets, groups, order, min_count, len(order))
-    assert has_rare_target is not None
-    max_units = max(len(order) // 2, 2 * min_count, int(has_rare_target.sum()))
+    target_reasons = _choose_units(targets, groups, order, min_count, len(order))
+    assert target_reasons is not None
+    max_units = max(len(order) // 2, 2 * min_count, int(np.count_nonzero(target_reasons)))
     while True:
         kept_x = x[:, ~is_left_out]
-        extreme_count = {"none": 0, "features": kept_x.shape[1], "all": kept_x.shape[1] + targets.shape[1]}[extremes]
-        is_blended = _choose_units(np.hstack((kept_x, targets)), groups, order, min_count, max_units, extreme_count)
-        if is_blended is not None:
+        table = np.hstack((kept_x, targets))
+        feature_count = 0 if extremes == "none" else kept_x.shape[1]
+        reasons = _choose_units(table, groups, order, min_count, max_units, feature_count, extremes == "all")
+        if reasons is not None:
             break
         counts = count_units(mark_deviations(kept_x, kept_x), groups)
         counts[counts == 0] = len(x) + 1  # A constant column shows nothing.
@@ -79,7 +87,12 @@ def blend_exposed_rows(
     for column in np.flatnonzero(is_left_out):
         blended_x[:, column] = _choose_constant(x[:, [column]], groups, min_count)
     cells = np.full(len(x), -1)
-    for cell, members in enumerate(_divide_into_cells(order[is_blended[order]], np.bincount(units), min_count)):
+    cell_members = [
+        members
+        for reason in _REASONS
+        for members in _divide_into_cells(order[reasons[order] == reason], np.bincount(units), min_count)
+    ]
+    for cell, members in enumerate(cell_members):
         if len(members):
             rows = np.concatenate([np.flatnonzero(units == unit) for unit in members])
             first = blended_x[rows[0]]
@@ -117,12 +130,18 @@ def _choose_constant(column: Mat, groups: Groups, min_count: int) -> float:
 
 
 def _choose_units(
-    table: Mat, groups: Groups, order: NDArray[np.int64], min_count: int, max_units: int, extreme_count: int = 0
-) -> Mask | None:
-    """Return the units that must be blended, or None if they exceed ``max_units``. ``order`` chooses companions.
+    table: Mat,
+    groups: Groups,
+    order: NDArray[np.int64],
+    min_count: int,
+    max_units: int,
+    feature_count: int = 0,
+    hides_targets: bool = False,
+) -> NDArray[np.int64] | None:
+    """Return why each unit is blended, or None if over ``max_units`` would be. ``order`` chooses companions.
 
-    Units that dominate the first ``extreme_count`` columns are blended too. They do not count against ``max_units``,
-    since leaving out rare columns would not spare them.
+    Units that dominate the first ``feature_count`` columns are blended too, and with ``hides_targets`` those that
+    dominate any. They do not count against ``max_units``, since leaving out rare columns would not spare them.
 
     Where the columns are about as many as the rows, some combination marks each row, and none stands out. So the second
     attempt looks only at combinations of indicators, such as the sum that marks a level without a feature. With as
@@ -133,25 +152,38 @@ def _choose_units(
     is_indicator &= (table != table[:1]).any(axis=0)
     sizes = np.bincount(units)
     if is_indicator.sum() >= len(order) and not find_rare_columns(table, groups, min_count).any():
-        return np.ones(len(order), np.bool_)
+        return np.full(len(order), _EXPOSED)
 
     for is_combined in (np.ones_like(is_indicator), is_indicator):
-        is_blended = np.zeros(len(order), np.bool_)
+        reasons = np.full(len(order), _UNCHANGED)
         limit = max_units
-        while is_blended.sum() <= limit:
-            is_rest = ~is_blended[units]
+        while np.count_nonzero(reasons) <= limit:
+            is_rest = reasons[units] == _UNCHANGED
+            rest = table[is_rest]
             rest_groups = None if groups is None else units[is_rest]
-            if (is_exposed := _find_exposed(table[is_rest], is_combined, rest_groups, min_count)).any():
-                is_blended[units[is_rest][is_exposed]] = True
-            elif (is_exposed := find_dominant_rows(table[is_rest, :extreme_count], rest_groups, min_count)).any():
-                is_blended[units[is_rest][is_exposed]] = True
+            if (is_exposed := _find_exposed(rest, is_combined, rest_groups, min_count)).any():
+                reasons[units[is_rest][is_exposed]] = _EXPOSED
+            elif (is_exposed := find_dominant_rows(rest[:, :feature_count], rest_groups, min_count)).any():
+                reasons[units[is_rest][is_exposed]] = _EXTREME_FEATURE
                 limit += min_count * len(np.unique(units[is_rest][is_exposed]))
-            elif is_dominated(sizes[is_blended], min_count) and not is_blended.all():
-                others = order[~is_blended[order]]
-                is_blended[others[np.abs(sizes[others] - sizes[is_blended].max()).argmin()]] = True
+            elif hides_targets and (is_exposed := find_dominant_rows(rest, rest_groups, min_count)).any():
+                reasons[units[is_rest][is_exposed]] = _EXTREME_TARGET
+                limit += min_count * len(np.unique(units[is_rest][is_exposed]))
+            elif not (reason := _find_uncovered_reason(reasons, sizes, min_count)):
+                return reasons
+            elif len(others := order[reasons[order] == _UNCHANGED]):
+                reasons[others[np.abs(sizes[others] - sizes[reasons == reason].max()).argmin()]] = reason
             else:
-                return is_blended
+                return np.full(len(order), _EXPOSED)
     return None
+
+
+def _find_uncovered_reason(reasons: NDArray[np.int64], sizes: NDArray[np.int64], min_count: int) -> int:
+    """Return a reason whose units are too few to hide each other, or ``_UNCHANGED`` if there is none."""
+    for reason in _REASONS:
+        if is_dominated(sizes[reasons == reason], min_count):
+            return reason
+    return _UNCHANGED
 
 
 def _find_exposed(table: Mat, is_combined: Mask, groups: Groups, min_count: int) -> Mask:
