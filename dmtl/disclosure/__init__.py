@@ -10,6 +10,7 @@ planner apply them.
 * ``blending`` averages such rows or leaves out their columns, for methods that send models.
 * ``stream_blocks`` divides a stream into the blocks after which a message may change.
 * ``private_rows`` keeps such rows out of the summaries of the mixed model.
+* ``private_mean`` lets such rows enter a summary of least squares through their mean.
 * ``extreme_targets`` hides the row of an extreme target, which must stay in a summary.
 * ``count_ranges`` replaces the number of a rare outcome in a summary by a range.
 * ``secret_weights`` blurs the weights of rows, where many exact sums would determine them.

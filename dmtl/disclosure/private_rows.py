@@ -7,7 +7,7 @@ in any cell, as ``exposure`` defines it, and so none is rare in a sum or a diffe
 and the incomplete rows of each fold, and the *private* rows. These are in no summary, but the site's own model learns
 from them. The means and variances cover them, so further rows join them until no column with a sent mean is rare there,
 and no group has so many of the private rows that it dominates their mean. A unit that dominates the sums of the
-features by an extreme number is private too; see ``dominance``.
+features by an extreme number is private too; see ``dominance`` and ``private_mean``.
 
 Rows become private for their features alone, which leaves a regression unbiased. To leave out a site's only two deaths
 would report a site without deaths, so a site with a rare target or class hides all its targets; see ``count_ranges``.
@@ -61,6 +61,13 @@ class SummedRows:
     """Whether the model gives each of the ``groups`` an intercept."""
     covered_rows: tuple[Mat, Vec] | None = None
     """The model's features and targets as they are summed, if they were changed to hide an extreme target."""
+    has_private_mean: bool = False
+    """Whether the summaries cover the mean of the private rows."""
+
+    @property
+    def is_averaged(self) -> Mask:
+        """The rows that enter the summaries through their mean."""
+        return ~self.is_shared & self.has_private_mean
 
     @property
     def has_weights_by_size(self) -> bool:

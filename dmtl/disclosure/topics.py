@@ -112,7 +112,7 @@ SENT_BEFORE_ROUND_0 = (
     Item(
         "summaries",
         "For each feature, the number of summarised rows that differ from its usual value, or that all are left out. "
-        "The number of summarised rows, and whether an extreme target is hidden.",
+        "The numbers of summarised and of averaged rows, and whether an extreme target is hidden.",
         True,
         ("rows behind each effect", "rows behind all effects"),
     ),

@@ -1,11 +1,14 @@
 """The sums of products with an extreme number do not show the rest of its row."""
 
 import numpy as np
+import pandas as pd
 import pytest
 
 import dmtl
+from dmtl.disclosure.blending import blend_exposed_rows
 from dmtl.disclosure.dominance import clip_dominant_cells, find_dominant_rows
 from dmtl.disclosure.extreme_targets import add_covering_noise, blend_extreme_counts
+from dmtl.disclosure.private_mean import average_private_rows
 from dmtl.stats.mixed.pooled import fit_ridge
 from tests.planner.test_rebuilt_rows import draw_site, plan_sites
 
@@ -178,10 +181,62 @@ def test_the_summary_of_a_fit_says_what_was_left_out_and_the_effect_survives(tmp
         table = draw_site(60, site).eval("y = y + x1")
         table.loc[0, "x1"] = 40 if site < 2 else table.x1[0]
         table.loc[0, "y"] += 12 * (site == 2)
-        table.to_csv(tmp_path / f"{site}.csv", index=False)
-    summary = dmtl.fit(f"{tmp_path},min_count=3", "y", folds=0, progress=False, out=tmp_path / "model").summary()
+        table.assign(w=1 + np.arange(60) % 2).to_csv(tmp_path / f"{site}.csv", index=False)
+    data = f"{tmp_path},min_count=3"
+    summary = dmtl.fit(data, "y", row_weights="w", folds=0, progress=False, out=tmp_path / "model").summary()
     notes = " ".join(summary.notes)
     assert "'x1' rests on 346 rows at 6 of 6 sites" in notes
     assert "cover 352 of their sites' 360 rows" in notes
     assert "extreme target is blurred at 1 of 6 sites" in notes
     assert summary.effects[1].estimate == pytest.approx(1, abs=0.15)
+
+
+def test_a_polynomial_holds_at_the_edge_of_the_data(tmp_path):
+    rng = np.random.default_rng(1)
+    for site, level in enumerate(0.3 * rng.normal(size=8)):
+        x = rng.normal(size=60)
+        table = pd.DataFrame({"x": x, "y": 2 * np.tanh(2 * x) + level + 0.5 * rng.normal(size=60)})
+        table.to_csv(tmp_path / f"{site}.csv", index=False)
+    guarded, plain = (dmtl.fit(tmp_path, formula="y ~ poly(x, 5)", min_count=k, progress=False) for k in (3, 1))
+    scores = guarded.summary().validation.scores[0]
+    assert scores.model < min(scores.alone, 1.1 * plain.summary().validation.scores[0].model)
+    assert "rows count only through their site's mean of them" in " ".join(guarded.summary().notes)
+
+
+def test_private_rows_show_only_their_mean_and_keep_the_residual_variance():
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(30, 3))
+    y = x.sum(axis=1) + rng.normal(size=30)
+    is_shared = np.arange(30) >= 5
+    table = np.column_stack((x, y))
+    other_table = table.copy()
+    other_table[:2] += [[7.0], [-7.0]]
+    averaged, other = (
+        np.column_stack(average_private_rows(t[:, :3], t[:, 3], is_shared)) for t in (table, other_table)
+    )
+    np.testing.assert_allclose(averaged, other)
+    np.testing.assert_allclose(averaged.sum(axis=0), table.sum(axis=0))
+    squares = np.linalg.lstsq(np.column_stack((x, np.ones(30)))[is_shared], y[is_shared])[1][0]
+    assert averaged[:5, 3].var(ddof=1) == pytest.approx(squares / 21)
+
+
+def test_a_rare_column_shares_no_cell_with_extreme_rows():
+    rng = np.random.default_rng(0)
+    x, y = rng.normal(size=(100, 3)), rng.normal(size=(100, 1))
+    x[:, 0] = np.arange(100) == 0
+    x[1, 1] = y[2] = 50
+    cells = blend_exposed_rows(x, y, 3, rng, extremes="all").cells
+    assert sorted(cells[:3]) == [0, 1, 2]
+    assert np.bincount(cells + 1).min() >= 3
+
+
+def test_the_step_on_the_true_rows_gives_no_steep_slope_to_a_column_that_hardly_varies(tmp_path):
+    for site in range(5):
+        table = draw_site(60, site).eval("y = y + x2")
+        if not site:
+            table["x1"] = 0.02 * (np.arange(60) == 0)
+            table.loc[0, "y"] += 1
+        table.to_csv(tmp_path / f"{site}.csv", index=False)
+    model = dmtl.fit(tmp_path, "y", min_count=3, algorithm="empirical-bayes", folds=0, progress=False)
+    rows = draw_site(2, 0).iloc[[0, 0]].assign(x1=[0.0, 1.0])
+    assert abs(np.diff(np.ravel(model.predict(rows, task="0")))[0]) < 5

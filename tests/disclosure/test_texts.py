@@ -66,8 +66,11 @@ def test_a_narrow_table_in_a_sparse_format_hides_its_extreme_rows(algorithm, tmp
     for rank in range(3):
         node = plan.node(rank)
         if algorithm == "mixed-model":
-            summary = node.algorithm.session.compute_first_summaries(rank)[0]
-            assert summary.rows < 60 if rank else "extreme target is blurred at 1 of 3" in " ".join(plan.notes)
+            sent = node.algorithm.session.compute_first_summaries(rank)[0].curvature
+            if rank:
+                extreme_value = plan.dataset(rank).x[0, rank - 1]
+                assert sent[rank - 1, rank - 1] < 0.4 * extreme_value**2
+            assert "extreme target is blurred at 1 of 3" in " ".join(plan.notes)
             continue
         rows = node.task._get_observations()
         squares = np.square(rows.x[:, rank - 1] if rank else rows.y)

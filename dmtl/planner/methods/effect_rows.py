@@ -33,21 +33,27 @@ def describe_removed_rows(plan: Plan, find_summed_rows: Callable[[int], SummedRo
 def _describe_totals(plan: Plan, find_summed_rows: Callable[[int], SummedRows | None]) -> list[str]:
     """Return sentences on the number of private rows, and on the sites that hide an extreme target."""
 
-    def count_rows(rank: int) -> tuple[int, int, bool]:
+    def count_rows(rank: int) -> tuple[int, int, int, bool]:
         if (site := find_summed_rows(rank)) is None:
-            return 0, 0, False
+            return 0, 0, 0, False
         weights = plan.dataset(rank).weights
         row_count = np.count_nonzero(weights.train) if weights else len(site.is_shared)
-        return int(site.is_shared.sum()), int(row_count), site.covered_rows is not None
+        averaged_count = int(site.is_averaged.sum())
+        return int(site.is_shared.sum()) + averaged_count, int(row_count), averaged_count, site.covered_rows is not None
 
-    reports = gather_facts(plan, "rows behind all effects", count_rows, tuple[int, int, bool])
-    reports = [report for report in reports if 0 < report[0] <= report[1] < _MAX_ROWS]
+    reports = gather_facts(plan, "rows behind all effects", count_rows, tuple[int, int, int, bool])
+    reports = [report for report in reports if 0 <= report[2] < report[0] <= report[1] < _MAX_ROWS]
     sentences = []
-    if site_count := sum(shared < total for shared, total, _ in reports):
+    if site_count := sum(shared < total for shared, total, *_ in reports):
         sentences.append(
             f"the summaries cover {sum(report[0] for report in reports):,} of their sites' "
             f"{sum(report[1] for report in reports):,} rows, since rows with a rare or extreme value are kept out at "
             f"{site_count:,} of {len(reports):,} sites. The effects may not hold for such values."
+        )
+    if site_count := sum(report[2] > 0 for report in reports):
+        sentences.append(
+            f"{sum(report[2] for report in reports):,} rows count only through their site's mean of them, to hide "
+            f"extreme values at {site_count:,} of {len(reports):,} sites. That widens the intervals."
         )
     if site_count := sum(is_covered for *_, is_covered in reports):
         sentences.append(
@@ -73,8 +79,9 @@ def _describe_features(plan: Plan, find_summed_rows: Callable[[int], SummedRows 
             is_used = site.is_shared if site.is_incomplete is None else site.is_shared & ~site.is_incomplete
             used_x = align_to_rows(plan, rank, x, len(is_used))[is_used]
             counts = mark_deviations(used_x, used_x).sum(axis=0)
-            shared_x = align_to_rows(plan, rank, x, len(is_used))[site.is_shared]
-            is_removed = (counts > 0) & (2 * _sum_squares(shared_x) < _sum_squares(x))
+            if not site.has_private_mean:
+                shared_x = align_to_rows(plan, rank, x, len(is_used))[site.is_shared]
+                is_removed = (counts > 0) & (2 * _sum_squares(shared_x) < _sum_squares(x))
         is_removed |= (counts == 0) & mark_deviations(x, x).any(axis=0)
         reported: list[int] = np.where(is_removed, -1 - counts, counts).tolist()
         return reported

@@ -144,6 +144,8 @@ def _note_private_rows(plan: Plan, design: Design) -> dict[int, SummedRows]:
             summed_rows[rank] = rows
             if rows.has_rare_target:
                 datasets.summary_notes[rank] = f"hides which rows have which target, since a summary would {reason}"
+            elif count := np.count_nonzero(rows.is_averaged):
+                datasets.summary_notes[rank] = f"summarises only the mean of {count} of its rows, lest they {reason}"
             elif count := np.count_nonzero(~rows.is_shared):
                 datasets.summary_notes[rank] = f"keeps {count} of its rows out of its summaries, lest they {reason}"
             elif rows.covered_rows is not None:

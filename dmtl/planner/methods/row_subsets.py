@@ -12,6 +12,7 @@ the screen, sees only the fold's training rows.
 A summary holds the sufficient statistics of some rows. A site with a minimum count keeps its private rows out of all
 its summaries; see ``disclosure.private_rows``. If a row would dominate one of its folds, it sends the summary of all
 rows for each. That leaves its test rows held out, because the prior of a task is estimated from the other tasks.
+The same holds for the mean of its private rows, which enters every fold.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def make_subsets(
                 subset.substitutes[rank] = task
             continue
         if site.covered_rows is not None or not site.is_shared.all():
-            full_subset.substitutes |= _make_tasks(plan, {rank: site.is_shared}, design, summed_rows)
+            full_subset.substitutes |= _make_tasks(plan, {rank: site.is_shared | site.is_averaged}, design, summed_rows)
         fold_rows = choose_fold_rows(plan, rank, site, folds, fold_count) if fold_count else []
         if fold_rows is None:
             for subset in fold_subsets:
@@ -70,6 +71,11 @@ def make_subsets(
         for fold, rows in enumerate(fold_rows):
             if not rows.any():
                 fold_subsets[fold].substitutes[rank] = None
+            elif site.has_private_mean:
+                fold_subsets[fold].substitutes |= _make_tasks(
+                    plan, {rank: rows | site.is_averaged}, design, summed_rows
+                )
+                fold_subsets[fold].undivided_ranks.add(rank)
             elif has_secret_weights:
                 fold_subsets[fold].substitutes[rank] = _make_task_with_secret_weights(plan, rank, rows, design)
             elif not np.array_equal(
@@ -126,7 +132,8 @@ def _make_complete_subset(plan: Plan, full_subset: Subset, summed_rows: Mapping[
         data = plan.dataset(rank)
         is_complete = align_to_rows(plan, rank, is_complete, len(data.y))
         if site := summed_rows.get(rank):
-            is_complete &= site.is_shared & (site.is_incomplete is not None)
+            is_averaged = site.is_averaged & is_complete[site.is_averaged].all()
+            is_complete &= (site.is_shared | is_averaged) & (site.is_incomplete is not None)
         if not (site and site.has_rare_target):  # Such a site summarises no incomplete rows.
             subset.substitutes.pop(rank, None)
         if (data.weights.train[is_complete] if data.weights else is_complete).any():

@@ -17,6 +17,7 @@ from dmtl.data.split import is_training
 from dmtl.disclosure.exposure import code_targets
 from dmtl.disclosure.extreme_targets import add_covering_noise, blend_extreme_counts
 from dmtl.disclosure.gate import Gate
+from dmtl.disclosure.private_mean import average_private_rows, can_average_private_rows
 from dmtl.disclosure.private_rows import Labels, SummedRows
 from dmtl.planner.checked_run import Plan, get_datasets
 
@@ -61,7 +62,19 @@ def _choose(plan: Plan, rank: int, feature_count: int, needs_complete_rows: bool
     summed_rows = summed_rows or (rows.leave_out_exposed(*arguments) if is_incomplete.any() else None)
     if summed_rows is None or summed_rows.has_rare_target or pool.classes:
         return summed_rows
-    return _cover_extreme_targets(summed_rows, data, (plan.config.task or {}).get("name") in COUNT_LOSSES)
+    has_counts = (plan.config.task or {}).get("name") in COUNT_LOSSES
+    # The means of the columns show that of the private rows only if each row counts once, and no feature is mapped.
+    has_plain_sums = not (has_counts or data.weights or plan.config.features) and rows.groups is None
+    if has_plain_sums and _needs_private_mean(summed_rows):
+        summed_rows = replace(summed_rows, has_private_mean=True)
+    return _cover_extreme_targets(summed_rows, data, has_counts)
+
+
+def _needs_private_mean(site: SummedRows) -> bool:
+    """Return whether a site keeps rows with extreme numbers private, and may send the mean of its private rows."""
+    if site.is_shared.all() or not can_average_private_rows(site.features, site.is_shared):
+        return False
+    return bool(site.find_dominant(np.ones_like(site.is_shared), with_targets=False).any())
 
 
 def _cover_extreme_targets(site: SummedRows, data: Dataset, has_counts: bool) -> SummedRows:
@@ -80,11 +93,13 @@ def _cover_extreme_targets(site: SummedRows, data: Dataset, has_counts: bool) ->
 
 
 def get_summed_data(plan: Plan, rank: int, site: SummedRows | None) -> Dataset:
-    """Return a rank's data as they enter its summaries, but with the private rows."""
+    """Return a rank's data as they enter its summaries. Private rows that do not enter them are unchanged."""
     data = plan.dataset(rank)
-    if site is None or site.covered_rows is None:
+    if site is None or not (site.covered_rows or site.has_private_mean):
         return data
-    x, y = site.covered_rows
+    x, y = site.covered_rows or (site.features[:, : data.x.shape[1]], site.targets[:, 0])
+    if site.has_private_mean:
+        x, y = average_private_rows(x, y, site.is_shared)
     return replace(data, x=x.astype(data.x.dtype), y=y.astype(data.y.dtype))
 
 
