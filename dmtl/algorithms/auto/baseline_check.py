@@ -11,20 +11,28 @@ what they learnt from the held-out rows. Each method therefore offers a prior to
 * its sealed variant the priors of the sealed records,
 * ``adaptive-gossip`` a prior around the neighbours' first proposals.
 
-Where both held-out losses are equal, the rank takes a little over half of its move. Two classifiers of equal loss
-err on different rows, so their mean is usually better than either.
+Such a prior only stands in for the method, and on related tasks it can have twice the method's loss. It is a single
+prior where the method averages several, it is too confident about a class whose only row is held out, and the folds
+cannot show the gain on classes that the rank lacks. These errors are systematic, so no test of significance removes
+them. The rank therefore first asks whether the other tasks are like its own, which needs no fit: do their slopes alone
+predict its labels? As far as they do beyond chance, it keeps its move. The folds decide only whether it keeps more,
+as it should if the tasks form clusters or share just their features.
+
+Where both held-out losses are equal, the rank takes half of its move. Two classifiers of equal loss err on different
+rows, so their mean is usually better than either.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import sqrt
 from typing import cast
 
 import numpy as np
 
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mat, Vec, find_unique
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.stats.linear.classifier import fit_classifiers
 from dmtl.stats.linear.numerics import compute_median
@@ -34,12 +42,24 @@ from dmtl.stats.mixed.scaled_classifier import cross_validate, weigh_by_losses
 Refit = Callable[[Mat, Mat], Block]
 """A function from some rows (m, p) and their weighted one-hot labels to models (g, p + 1, classes)."""
 
-_LEAD = 1.0
-"""The held-out log loss that cooperation gets for free, since the baseline's is the least of many."""
+_CHANCE_CORRELATION = 0.4
+"""The correlation that unrelated tasks of two classes often reach, however many rows they have.
+
+The slopes of another task often tell two classes apart by luck, but rarely several at once. So this is divided by the
+number of contrasts between the classes.
+"""
+_SURE_EXCESS = 0.2
+"""A rank keeps its whole move if its correlation exceeds chance and a standard error by this much.
+
+Related tasks typically have 0.5 to 0.9. This constant, the last and the next were chosen on 27 tables of digits,
+clothes, movements and embeddings.
+"""
+_GOSSIP_HANDICAP = 2.0
+"""The log loss that is added to that of gossip's stand-in, whose best of three priors fits better than the method."""
 _RATIO_WEIGHT = 4.0
 """The log loss that a factor e between the two losses is worth. Separable rows have losses too small to differ much."""
 _SMALLEST_LOSS = 0.1
-"""This is added to both losses in their ratio. The three were chosen on 15 tables of digits, clothes and movements."""
+"""This is added to both losses in their ratio. The two were chosen on 15 tables of digits, clothes and movements."""
 _SURE_SHARE = 0.98
 """From this share on, a rank takes its whole move."""
 _TOLERANCE = 0.03
@@ -48,16 +68,54 @@ _STRETCHES = np.array([1.0, 2.0])
 """The factors that are tried on the neighbours' local models, which few rows have left too short."""
 _SCORE_VARIANCES = np.array([2.0, 20.0, 100.0])
 """The prior variances of a row's scores that are tried around these models."""
+_TINY = 1e-300
+
+
+def correlate_with_labels(scores: Mat, labels: Mat) -> float:
+    """Return the correlation of ``scores`` (m, c) with centred ``labels``, whatever is added to a row or a column.
+
+    Each class counts by the spread of its scores, so one that the neighbours have hardly seen does them no harm.
+    """
+    scores = scores - scores.mean(axis=0)
+    if scores.shape[1] > 1:
+        scores = scores - scores.mean(axis=1, keepdims=True)
+    return float((scores * labels).sum() / (np.linalg.norm(scores, axis=0) @ np.linalg.norm(labels, axis=0) + _TINY))
+
+
+@np.errstate(all="ignore")  # False models may overflow.
+def compute_share_by_likeness(task: Likelihood, other_models: Mat) -> float:
+    """Return the share of its move that a task keeps because ``other_models`` (k, d) predict its labels.
+
+    Its rows must have added nothing to these models. Their mean or their median counts, whichever predicts better.
+    Only the task's own classes are compared, and neither the length nor the intercepts of the models matter.
+    """
+    rows = cast(Observations, task._get_observations(keeps_sparse=True))
+    used_rows = np.flatnonzero(rows.weights)
+    classes = find_unique(rows.y[used_rows]).astype(np.intp)
+    if len(classes) < 2 or not len(other_models):
+        return 0.0
+    labels = rows.y[used_rows, None] == classes
+    labels = labels - labels.mean(axis=0)
+    centres = other_models.mean(axis=0), compute_median(other_models)
+    scores = [(rows.x @ to_class_scores(centre, task)[:, classes])[used_rows] for centre in centres]
+    correlation = np.fmax.reduce([correlate_with_labels(values, labels) for values in scores], initial=0.0)
+    contrasts = len(classes) - 1
+    excess = correlation - _CHANCE_CORRELATION / contrasts - 1 / sqrt(len(used_rows) * contrasts)
+    return float(np.clip(excess / _SURE_EXCESS, 0.0, 1.0))
 
 
 @np.errstate(all="ignore")  # Byzantine ranks can make a prior extreme.
-def compute_validated_share(task: Likelihood, baseline_loss: float, refit: Refit) -> float:
+def compute_validated_share(task: Likelihood, baseline_loss: float, refit: Refit, handicap: float = 0.0) -> float:
     """Return the share of its move from the baseline that a task takes, if cooperation gives the models of ``refit``.
 
-    The best of these models counts. ``baseline_loss`` is the finite ``LocalFit.held_out_loss`` of the task.
+    The best of these models counts, with the ``handicap`` added to its loss. ``baseline_loss`` is the finite
+    ``LocalFit.held_out_loss`` of the task.
     """
     rows = cast(Observations, task._get_observations())
     labels = rows.weights[:, None] * (rows.y[:, None] == np.arange(max(task.intercepts, 2)))
+    class_weights = labels.sum(axis=0)[labels.any(axis=0)]
+    if baseline_loss >= class_weights @ np.log(class_weights.sum() / class_weights):
+        return 1.0  # The baseline predicts no better than the frequencies of the classes, so the folds show only noise.
     try:
         loss = np.fmin.reduce(cross_validate(refit, rows.x[:, :-1], labels), initial=np.inf)
     except np.linalg.LinAlgError:
@@ -66,7 +124,7 @@ def compute_validated_share(task: Likelihood, baseline_loss: float, refit: Refit
         return 0.0
     unit = rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
     losses = unit * np.array([loss, baseline_loss])
-    share = float(weigh_by_losses(losses + _RATIO_WEIGHT * np.log(losses + _SMALLEST_LOSS) - [_LEAD, 0.0])[0])
+    share = float(weigh_by_losses(losses + _RATIO_WEIGHT * np.log(losses + _SMALLEST_LOSS) + [handicap, 0.0])[0])
     return 1.0 if share >= _SURE_SHARE else share
 
 
@@ -100,13 +158,14 @@ def validate_neighbours(task: Likelihood, baseline_loss: float, local_models: Ma
 
     The prior lies around their mean or their median, whichever predicts the task's rows better.
     """
+    if (least_share := compute_share_by_likeness(task, local_models)) == 1:
+        return 1.0
     centres = [local_models.mean(axis=0), compute_median(local_models)]
     means = [stretch * centre.astype(np.float64) for centre in centres for stretch in _STRETCHES]
     misfits = np.nan_to_num([task.misfit(mean) for mean in means], nan=np.inf)
     mean = to_class_scores(means[misfits.argmin()], task)
-    if compute_validated_share(task, baseline_loss, lambda x, labels: mean[None]) == 1:  # This spares the fits.
-        return 1.0
     variances = cast(Observations, task._get_observations()).x[:, :-1].var(axis=0)
     scales = (variances > 0) / find_own_scales(variances[None])[0]
     slope_variances = _SCORE_VARIANCES / (variances @ scales**2 or 1.0)
-    return compute_validated_share(task, baseline_loss, partial(fit_around, mean, scales, slope_variances, LEVEL_VAR))
+    refit = partial(fit_around, mean, scales, slope_variances, LEVEL_VAR)
+    return max(least_share, compute_validated_share(task, baseline_loss, refit, _GOSSIP_HANDICAP))

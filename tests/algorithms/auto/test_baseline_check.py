@@ -5,7 +5,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._alone import fit_alone
-from dmtl.algorithms.auto.baseline_check import compute_validated_share, validate_neighbours
+from dmtl.algorithms.auto.baseline_check import compute_share_by_likeness, compute_validated_share, validate_neighbours
 from dmtl.tasks import Logistic, Softmax
 from tests.algorithms.auto.adaptive_gossip.test_adaptive import build_task
 
@@ -55,9 +55,38 @@ def test_only_neighbours_that_predict_held_out_rows_keep_their_share_of_the_move
     assert validate_neighbours(task, baseline_loss, 1e300 * unlike) == 0
 
 
-def test_equal_losses_give_a_little_over_half_of_the_move():
-    share = compute_validated_share(draw_task(0, Softmax(), 3), 45 * np.log(3), lambda x, labels: np.zeros((1, 61, 3)))
-    assert share == pytest.approx(1 / (1 + np.exp(-0.5)))
+@pytest.mark.parametrize(("loss", "classes"), [(Logistic(), 2), (Softmax(), 3)])
+def test_only_models_that_predict_the_labels_show_likeness(loss, classes):
+    task = draw_task(0, loss, classes)
+    like, unlike = (
+        np.array([fit.model for fit in fit_alone([draw_task(seed, loss, classes, shift) for seed in range(1, 6)])])
+        for shift in (0, 1)
+    )
+    for models in like, 1e-3 * like, np.vstack((like, -1e300 * like[:2])):
+        assert compute_share_by_likeness(task, models) == 1
+    for models in unlike, like[:0], 0 * like, np.nan * like, 1e300 * unlike:
+        assert compute_share_by_likeness(task, models) == 0
+
+
+def test_equal_losses_give_half_of_the_move():
+    task = draw_task(0, Softmax(), 3)
+    model = fit_alone([task])[0].model
+    share = compute_validated_share(task, task.misfit(model), lambda x, labels: model.reshape(1, 61, 3))
+    assert share == pytest.approx(0.5)
+
+
+def test_no_rank_returns_to_a_baseline_that_predicts_no_better_than_the_frequencies_of_the_classes():
+    task = draw_task(0, Softmax(), 3)
+    model = -fit_alone([task])[0].model.reshape(1, 61, 3)
+    assert compute_validated_share(task, 1.01 * 45 * np.log(3), lambda x, labels: model) == 1
+    assert compute_validated_share(task, 0.99 * 45 * np.log(3), lambda x, labels: model) < 0.01
+
+
+@pytest.mark.parametrize("algorithm", ["empirical-bayes", "empirical-bayes:sealed=true", "adaptive-gossip"])
+def test_related_tasks_keep_their_move_however_badly_the_stand_in_predicts(algorithm, monkeypatch):
+    tasks = pick_digits([{digit: digit for digit in range(4)}] * 5, 40)
+    monkeypatch.setattr("dmtl.algorithms.auto.baseline_check.cross_validate", lambda *_: np.array([np.inf]))
+    assert measure_log_loss(tasks, algorithm) < 0.7 * measure_log_loss(tasks, "local:best=true")
 
 
 def test_sealed_tasks_of_other_digits_end_near_learning_alone():

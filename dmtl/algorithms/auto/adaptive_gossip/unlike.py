@@ -16,6 +16,7 @@ from typing import cast
 
 import numpy as np
 
+from dmtl.algorithms.auto.baseline_check import correlate_with_labels
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import find_unique
 from dmtl.core.likelihood import Likelihood
@@ -55,9 +56,9 @@ def are_neighbours_unlike(task: Task, proposals: Mat) -> bool:
     columns = classes.astype(np.int64) if scores_per_row > 1 else np.zeros(1, np.int64)
     labels = rows.y[sample, None] == columns if scores_per_row > 1 else rows.y[sample, None]
     labels = labels - labels.mean(axis=0)
-    own_correlation = _correlate(_predict_left_out(features, labels), labels)
+    own_correlation = correlate_with_labels(_predict_left_out(features, labels), labels)
     models = np.reshape([proposals.mean(axis=0), compute_median(proposals)], (2, -1, scores_per_row))
-    correlation = np.fmax.reduce([_correlate(features @ model[:, columns], labels) for model in models])
+    correlation = np.fmax.reduce([correlate_with_labels(features @ model[:, columns], labels) for model in models])
     margin = _STANDARD_ERRORS / sqrt(len(sample) * max(len(columns) - 1, 1))
     share = _LIKE_SHARE * min(len(proposals) / _ENOUGH_PROPOSALS, 1)
     return own_correlation > margin and bool(correlation < min(share * own_correlation, own_correlation - margin))
@@ -69,14 +70,3 @@ def _predict_left_out(features: Mat, labels: Mat) -> Mat:
     inverse -= np.outer(inverse.sum(axis=0), inverse.sum(axis=0)) / inverse.sum()  # The intercept is free.
     scores: Mat = labels - inverse @ labels / np.diag(inverse)[:, None] + labels / (len(labels) - 1)
     return scores
-
-
-def _correlate(scores: Mat, labels: Mat) -> float:
-    """Return the correlation of ``scores`` (m, c) with centred ``labels``, whatever is added to a row or a column.
-
-    Each class counts by the spread of its scores, so one that the neighbours have hardly seen does them no harm.
-    """
-    scores = scores - scores.mean(axis=0)
-    if scores.shape[1] > 1:
-        scores = scores - scores.mean(axis=1, keepdims=True)
-    return float((scores * labels).sum() / (np.linalg.norm(scores, axis=0) @ np.linalg.norm(labels, axis=0) + _TINY))

@@ -10,7 +10,8 @@ a bad fit looks like chance. Either way the posterior fits the rank's rows much 
 explain, which the exact loss reveals. So the two models are averaged by a criterion of the type of Mallows's C_p.
 
 A local classifier that cross-validation has chosen has no evidence at all, and can be far better than the ridge that
-stands for it. So the rank finally cross-validates the common prior in the same folds; see ``auto.baseline_check``.
+stands for it. So unless the common mean predicts its labels, the rank finally cross-validates the common prior in the
+same folds; see ``auto.baseline_check``.
 """
 
 from __future__ import annotations

@@ -198,6 +198,11 @@ class Judge:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
 
+    def read_classifiers(self, records: Mat) -> Mat:
+        """Return the slopes of the ``records`` as models (k, d) whose intercepts are 0. They are too short."""
+        slopes = (self._read_slopes(records) @ self.rows.to_scores).reshape(-1, self._task.dim - self._task.intercepts)
+        return np.pad(slopes, ((0, 0), (0, self._task.intercepts)))
+
     def make_sealed_refit(self, first_records: Mat, view: View) -> Callable[[Observations], Vec]:
         """Return a function that fits a classifier (d,) to some of the rank's rows, under the sealed records' priors.
 
