@@ -16,7 +16,8 @@ prior where the method averages several, it is too confident about a class whose
 cannot show the gain on classes that the rank lacks. These errors are systematic, so no test of significance removes
 them. The rank therefore first asks whether the other tasks are like its own, which needs no fit: do their slopes alone
 predict its labels? As far as they do beyond chance, it keeps its move. The folds decide only whether it keeps more,
-as it should if the tasks form clusters or share just their features.
+as it should if the tasks form clusters or share just their features. For a model of two classes the stand-in errs far
+less, and the others often predict the labels by luck. There likeness only gives cooperation a lead in the folds.
 
 Where both held-out losses are equal, the rank takes half of its move. Two classifiers of equal loss err on different
 rows, so their mean is usually better than either.
@@ -49,11 +50,13 @@ The slopes of another task often tell two classes apart by luck, but rarely seve
 number of contrasts between the classes.
 """
 _SURE_EXCESS = 0.2
-"""A rank keeps its whole move if its correlation exceeds chance and a standard error by this much.
+"""The likeness is full if the correlation exceeds chance and a standard error by this much.
 
-Related tasks typically have 0.5 to 0.9. This constant, the last and the next were chosen on 27 tables of digits,
+Related tasks typically have 0.5 to 0.9. This constant, the last and the next two were chosen on 27 tables of digits,
 clothes, movements and embeddings.
 """
+_BINARY_LEAD = 6.0
+"""The held-out log loss that full likeness is worth to a model of two classes."""
 _GOSSIP_HANDICAP = 2.0
 """The log loss that is added to that of gossip's stand-in, whose best of three priors fits better than the method."""
 _RATIO_WEIGHT = 4.0
@@ -83,8 +86,8 @@ def correlate_with_labels(scores: Mat, labels: Mat) -> float:
 
 
 @np.errstate(all="ignore")  # False models may overflow.
-def compute_share_by_likeness(task: Likelihood, other_models: Mat) -> float:
-    """Return the share of its move that a task keeps because ``other_models`` (k, d) predict its labels.
+def measure_likeness(task: Likelihood, other_models: Mat) -> float:
+    """Return how far, from 0 to 1, the ``other_models`` (k, d) predict the task's labels beyond chance.
 
     Its rows must have added nothing to these models. Their mean or their median counts, whichever predicts better.
     Only the task's own classes are compared, and neither the length nor the intercepts of the models matter.
@@ -104,11 +107,22 @@ def compute_share_by_likeness(task: Likelihood, other_models: Mat) -> float:
     return float(np.clip(excess / _SURE_EXCESS, 0.0, 1.0))
 
 
+def choose_share(task: Likelihood, other_models: Mat, validate: Callable[[float], float]) -> float:
+    """Return the share of its move from the baseline that a task takes, by its likeness and by cross-validation.
+
+    ``validate`` returns the share that the folds give to cooperation if it has some lead.
+    """
+    likeness = measure_likeness(task, other_models)
+    if task.intercepts <= 2:
+        return validate(_BINARY_LEAD * likeness)
+    return 1.0 if likeness == 1 else max(likeness, validate(0.0))
+
+
 @np.errstate(all="ignore")  # Byzantine ranks can make a prior extreme.
-def compute_validated_share(task: Likelihood, baseline_loss: float, refit: Refit, handicap: float = 0.0) -> float:
+def compute_validated_share(task: Likelihood, baseline_loss: float, refit: Refit, lead: float = 0.0) -> float:
     """Return the share of its move from the baseline that a task takes, if cooperation gives the models of ``refit``.
 
-    The best of these models counts, with the ``handicap`` added to its loss. ``baseline_loss`` is the finite
+    The best of these models counts, with the ``lead`` taken off its loss. ``baseline_loss`` is the finite
     ``LocalFit.held_out_loss`` of the task.
     """
     rows = cast(Observations, task._get_observations())
@@ -124,7 +138,7 @@ def compute_validated_share(task: Likelihood, baseline_loss: float, refit: Refit
         return 0.0
     unit = rows.weights.sum() / (rows.weights @ rows.weights)  # Heavy rows are no more evidence than light ones.
     losses = unit * np.array([loss, baseline_loss])
-    share = float(weigh_by_losses(losses + _RATIO_WEIGHT * np.log(losses + _SMALLEST_LOSS) + [handicap, 0.0])[0])
+    share = float(weigh_by_losses(losses + _RATIO_WEIGHT * np.log(losses + _SMALLEST_LOSS) - [lead, 0.0])[0])
     return 1.0 if share >= _SURE_SHARE else share
 
 
@@ -141,7 +155,7 @@ def fit_around(mean: Mat, scales: Vec, variances: Vec, level_variance: float, x:
     return modes
 
 
-def validate_fit(task: Likelihood, baseline_loss: float, fit: Callable[[Observations], Vec]) -> float:
+def validate_fit(task: Likelihood, baseline_loss: float, fit: Callable[[Observations], Vec], lead: float) -> float:
     """Return the share of its move that a task takes, if cooperation gives the model that ``fit`` makes of rows."""
     rows = cast(Observations, task._get_observations(keeps_sparse=True))
 
@@ -149,17 +163,17 @@ def validate_fit(task: Likelihood, baseline_loss: float, fit: Callable[[Observat
         x = np.column_stack((x, np.ones(len(x))))
         return to_class_scores(fit(rows._replace(x=x, y=labels.argmax(axis=1), weights=labels.sum(axis=1))), task)[None]
 
-    return compute_validated_share(task, baseline_loss, refit)
+    return compute_validated_share(task, baseline_loss, refit, lead)
+
+
+def validate_neighbours(task: Likelihood, baseline_loss: float, local_models: Mat) -> float:
+    """Return the share of its move that a task takes, if it cooperates with the ranks of ``local_models`` (k, d)."""
+    return choose_share(task, local_models, partial(_validate_prior_around, local_models, task, baseline_loss))
 
 
 @np.errstate(all="ignore")  # False models may overflow.
-def validate_neighbours(task: Likelihood, baseline_loss: float, local_models: Mat) -> float:
-    """Return the share of its move that a task takes, if it cooperates with the ranks of these ``local_models`` (k, d).
-
-    The prior lies around their mean or their median, whichever predicts the task's rows better.
-    """
-    if (least_share := compute_share_by_likeness(task, local_models)) == 1:
-        return 1.0
+def _validate_prior_around(local_models: Mat, task: Likelihood, baseline_loss: float, lead: float) -> float:
+    """Return the validated share of a prior around the models' mean or their median, whichever predicts better."""
     centres = [local_models.mean(axis=0), compute_median(local_models)]
     means = [stretch * centre.astype(np.float64) for centre in centres for stretch in _STRETCHES]
     misfits = np.nan_to_num([task.misfit(mean) for mean in means], nan=np.inf)
@@ -168,4 +182,4 @@ def validate_neighbours(task: Likelihood, baseline_loss: float, local_models: Ma
     scales = (variances > 0) / find_own_scales(variances[None])[0]
     slope_variances = _SCORE_VARIANCES / (variances @ scales**2 or 1.0)
     refit = partial(fit_around, mean, scales, slope_variances, LEVEL_VAR)
-    return max(least_share, compute_validated_share(task, baseline_loss, refit, _GOSSIP_HANDICAP))
+    return compute_validated_share(task, baseline_loss, refit, lead - _GOSSIP_HANDICAP)

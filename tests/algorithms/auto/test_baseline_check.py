@@ -5,7 +5,12 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._alone import fit_alone
-from dmtl.algorithms.auto.baseline_check import compute_share_by_likeness, compute_validated_share, validate_neighbours
+from dmtl.algorithms.auto.baseline_check import (
+    choose_share,
+    compute_validated_share,
+    measure_likeness,
+    validate_neighbours,
+)
 from dmtl.tasks import Logistic, Softmax
 from tests.algorithms.auto.adaptive_gossip.test_adaptive import build_task
 
@@ -63,9 +68,17 @@ def test_only_models_that_predict_the_labels_show_likeness(loss, classes):
         for shift in (0, 1)
     )
     for models in like, 1e-3 * like, np.vstack((like, -1e300 * like[:2])):
-        assert compute_share_by_likeness(task, models) == 1
+        assert measure_likeness(task, models) == 1
     for models in unlike, like[:0], 0 * like, np.nan * like, 1e300 * unlike:
-        assert compute_share_by_likeness(task, models) == 0
+        assert measure_likeness(task, models) == 0
+
+
+def test_likeness_gives_a_model_of_two_classes_only_a_lead_in_the_folds():
+    task = draw_task(0, Logistic(), 2)
+    like = np.array([fit.model for fit in fit_alone([draw_task(seed, Logistic(), 2) for seed in range(1, 6)])])
+    assert choose_share(task, like, lambda lead: 0.0) == 0
+    assert choose_share(task, like, lambda lead: float(lead > 0)) == 1
+    assert choose_share(task, -like, lambda lead: float(lead > 0)) == 0
 
 
 def test_equal_losses_give_half_of_the_move():

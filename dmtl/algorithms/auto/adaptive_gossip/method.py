@@ -101,8 +101,8 @@ class AdaptiveGossip(Algorithm[State]):
     decides between that, equal shares, and larger shares for slopes in which the proposals differ much.
     A rank's result averages the x of all rounds and the model of 'local:best=true' by their evidence. A classifier
     keeps the latter if the first proposals predict its rows far worse than its other rows do. If it has chosen
-    that model by cross-validation, and the first proposals predict its labels poorly, it tries a prior around them in
-    the same folds, and stays near its own model as far as that predicts better.
+    that model by cross-validation, it tries a prior around the first proposals in the same folds, and stays near its
+    own model as far as that predicts better and the proposals alone predict poorly.
     That is no guarantee, but --personalise limits the distance from the local model, and --screen auto chooses both
     where it can.
 

@@ -10,8 +10,8 @@ a bad fit looks like chance. Either way the posterior fits the rank's rows much 
 explain, which the exact loss reveals. So the two models are averaged by a criterion of the type of Mallows's C_p.
 
 A local classifier that cross-validation has chosen has no evidence at all, and can be far better than the ridge that
-stands for it. So unless the common mean predicts its labels, the rank finally cross-validates the common prior in the
-same folds; see ``auto.baseline_check``.
+stands for it. So the rank finally checks the common prior against it, by the labels and in the same folds;
+see ``auto.baseline_check``.
 """
 
 from __future__ import annotations
@@ -90,12 +90,19 @@ def choose_posterior_share(
 
 @np.errstate(all="ignore")  # Byzantine ranks can make the prior extreme.
 def cross_validate_prior(
-    task: Likelihood, baseline_loss: float, mean: Vec, deviations: Vec, directions: Mat, posterior_model: Vec
+    task: Likelihood,
+    baseline_loss: float,
+    mean: Vec,
+    deviations: Vec,
+    directions: Mat,
+    posterior_model: Vec,
+    lead: float,
 ) -> float:
     """Return the share of its move from the local model that a classifier takes, by the held-out losses of both.
 
     The prior has the ``mean`` (d,), independent ``deviations`` (q,) of the features and the intercept, and the
     ``directions`` (r, d). Their few coefficients are those of the ``posterior_model`` (d,) in all folds.
+    The ``lead`` is taken off the prior's loss.
     """
     precisions = np.repeat(deviations, task.intercepts) ** -2
     products = (directions * precisions) @ np.vstack((directions, posterior_model - mean)).T
@@ -105,4 +112,4 @@ def cross_validate_prior(
     if task.intercepts == 1:  # Each of two classes gets half of the variance of their log odds.
         deviations = deviations / np.sqrt(2)
     refit = partial(fit_around, to_class_scores(mean, task), deviations[:-1], np.ones(1), deviations[-1] ** 2)
-    return compute_validated_share(task, baseline_loss, refit)
+    return compute_validated_share(task, baseline_loss, refit, lead)

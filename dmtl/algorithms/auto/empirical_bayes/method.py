@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
 from dmtl.algorithms._alone import MAX_FEATURES
-from dmtl.algorithms.auto.baseline_check import compute_share_by_likeness
+from dmtl.algorithms.auto.baseline_check import choose_share
 from dmtl.algorithms.auto.empirical_bayes.common_part import (
     MIN_COMPARED_NEIGHBOURS,
     Frame,
@@ -648,17 +649,19 @@ def _check_against_baseline(state: State, task: Likelihood, fold: int) -> Vec:
     """Return a classifier's model, moved back to the local one as far as that predicts held-out rows better."""
     if (baseline_loss := find_baseline_loss(task)) == np.inf:
         return state.x
-    if (least_share := compute_share_by_likeness(task, state.common[fold, :1])) == 1:
-        return state.x
+    share = choose_share(task, state.common[fold, :1], partial(_validate_prior, state, task, fold, baseline_loss))
+    return state.x if share == 1 else (state.alone + share * (state.x - state.alone)).astype(state.x.dtype)
+
+
+def _validate_prior(state: State, task: Likelihood, fold: int, baseline_loss: float, lead: float) -> float:
+    """Return the share that cross-validation gives to the prior of the rank's ``fold``, if that has this ``lead``."""
     hyper = Hyperparameters(*state.vote)
     mean = state.common[fold, 0].copy()
     mean[: -task.intercepts] *= hyper.mean_scale
     log_variances = np.append(np.full(count_features(task), hyper.log_weight_var), hyper.log_intercept_var)
     deviations = state.feature_scales * np.exp(log_variances / 2)
     posterior_model = compute_log_bayes_factor(state, task, fold)[0].model
-    share = cross_validate_prior(task, baseline_loss, mean, deviations, state.common[fold, 1:], posterior_model)
-    share = max(share, least_share)
-    return state.x if share == 1 else (state.alone + share * (state.x - state.alone)).astype(state.x.dtype)
+    return cross_validate_prior(task, baseline_loss, mean, deviations, state.common[fold, 1:], posterior_model, lead)
 
 
 def _mix_in_wider_priors(state: State, task: Likelihood, fold: int) -> Vec:

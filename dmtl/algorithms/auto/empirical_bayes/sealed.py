@@ -19,7 +19,7 @@ from dmtl.algorithms._alone import fit_alone
 from dmtl.algorithms._relay.seal import SIGNATURE_BYTES, Author, Seals
 from dmtl.algorithms.auto.adaptive_gossip.method import AdaptiveGossip
 from dmtl.algorithms.auto.adaptive_gossip.method import State as GossipState
-from dmtl.algorithms.auto.baseline_check import compute_share_by_likeness, validate_fit
+from dmtl.algorithms.auto.baseline_check import choose_share, validate_fit
 from dmtl.algorithms.auto.empirical_bayes.encoding import FoldEncoding
 from dmtl.algorithms.auto.empirical_bayes.judging import Judge, SealedModel
 from dmtl.algorithms.auto.empirical_bayes.method import (
@@ -352,9 +352,11 @@ def _check_against_baseline(model: Vec, judge: Judge, first_records: Mat, task: 
     (baseline,) = fit_alone([task])
     if baseline.held_out_loss == np.inf or not judge.rows.is_informative:
         return model
-    share = compute_share_by_likeness(task, judge.read_classifiers(first_records))
-    if share < 1:
-        share = max(share, validate_fit(task, baseline.held_out_loss, judge.make_sealed_refit(first_records, view)))
+
+    def validate(lead: float) -> float:
+        return validate_fit(task, baseline.held_out_loss, judge.make_sealed_refit(first_records, view), lead)
+
+    share = choose_share(task, judge.read_classifiers(first_records), validate)
     if task.intercepts > 2:
         share *= _MAX_SOFTMAX_SHARE
     return model + (1 - share) * (baseline.model - model)
