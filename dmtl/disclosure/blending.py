@@ -11,8 +11,11 @@ by an extreme number is exposed too; see ``dominance``.
 Rare values, extreme features and extreme targets get separate cells. Extreme rows often have large errors. The slope of
 a rare column in their cell would absorb these, and the site would be certain of that false slope.
 
-At a small site that can take most units. It then leaves out the columns in which the fewest units stand out, by making
-them constant, until the rest can be hidden. This always ends: without any column, no feature is sent.
+In a wide table with skewed columns, such as pixels, each unit that is taken out leaves others dominant, until none is
+left. Such a table has its extreme features capped instead. Its combinations of columns mark every row in any case.
+
+At a small site blending can take most units. It then leaves out the columns in which the fewest units stand out, by
+making them constant, until the rest can be hidden. This always ends: without any column, no feature is sent.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.types import Mask, Mat
-from dmtl.disclosure.dominance import find_dominant_rows
+from dmtl.disclosure.dominance import clip_dominant_cells, find_dominant_rows
 from dmtl.disclosure.exposure import (
     Groups,
     count_units,
@@ -35,10 +38,12 @@ from dmtl.disclosure.exposure import (
     mark_deviations,
     number_units,
 )
+from dmtl.disclosure.gate import ROWS_PER_PARAMETER
 
 _UNCHANGED = 0
 _REASONS = _EXPOSED, _EXTREME_FEATURE, _EXTREME_TARGET = 1, 2, 3
 """The reasons for which a unit, or the one that it accompanies, is blended."""
+_NO_COLUMNS = slice(0)
 
 
 class BlendedRows(NamedTuple):
@@ -58,7 +63,7 @@ def blend_exposed_rows(
     min_count: int,
     rng: np.random.Generator,
     groups: Groups = None,
-    extremes: Literal["none", "features", "all"] = "features",
+    extremes: Literal["none", "features", "targets", "all"] = "features",
 ) -> BlendedRows:
     """Return ``x`` (m, p), changed so that its sums of products single out no unit.
 
@@ -75,13 +80,18 @@ def blend_exposed_rows(
     while True:
         kept_x = x[:, ~is_left_out]
         table = np.hstack((kept_x, targets))
-        feature_count = 0 if extremes == "none" else kept_x.shape[1]
-        reasons = _choose_units(table, groups, order, min_count, max_units, feature_count, extremes == "all")
+        features = slice(kept_x.shape[1] if extremes in ("features", "all") else 0)
+        errors = {"all": slice(None), "targets": slice(kept_x.shape[1], None)}.get(extremes, _NO_COLUMNS)
+        reasons = _choose_units(table, groups, order, min_count, max_units, features, errors)
         if reasons is not None:
             break
         counts = count_units(mark_deviations(kept_x, kept_x), groups)
         counts[counts == 0] = len(x) + 1  # A constant column shows nothing.
         is_left_out[~is_left_out] = find_rare_columns(kept_x, groups, min_count) | (counts == counts.min())
+    is_wide = len(order) < ROWS_PER_PARAMETER * x.shape[1]
+    if is_wide and extremes in ("features", "all") and np.count_nonzero(reasons) > max_units:
+        capped_x = clip_dominant_cells(x, groups, min_count)
+        return blend_exposed_rows(capped_x, targets, min_count, rng, groups, "targets" if extremes == "all" else "none")
 
     blended_x = x.copy()
     for column in np.flatnonzero(is_left_out):
@@ -135,13 +145,14 @@ def _choose_units(
     order: NDArray[np.int64],
     min_count: int,
     max_units: int,
-    feature_count: int = 0,
-    hides_targets: bool = False,
+    features: slice = _NO_COLUMNS,
+    errors: slice = _NO_COLUMNS,
 ) -> NDArray[np.int64] | None:
     """Return why each unit is blended, or None if over ``max_units`` would be. ``order`` chooses companions.
 
-    Units that dominate the first ``feature_count`` columns are blended too, and with ``hides_targets`` those that
-    dominate any. They do not count against ``max_units``, since leaving out rare columns would not spare them.
+    Units that dominate the columns ``features`` are blended too, and so are those that dominate the columns ``errors``,
+    which include the targets. They do not count against ``max_units``, since leaving out rare columns would not spare
+    them.
 
     Where the columns are about as many as the rows, some combination marks each row, and none stands out. So the second
     attempt looks only at combinations of indicators, such as the sum that marks a level without a feature. With as
@@ -163,10 +174,10 @@ def _choose_units(
             rest_groups = None if groups is None else units[is_rest]
             if (is_exposed := _find_exposed(rest, is_combined, rest_groups, min_count)).any():
                 reasons[units[is_rest][is_exposed]] = _EXPOSED
-            elif (is_exposed := find_dominant_rows(rest[:, :feature_count], rest_groups, min_count)).any():
+            elif (is_exposed := find_dominant_rows(rest[:, features], rest_groups, min_count)).any():
                 reasons[units[is_rest][is_exposed]] = _EXTREME_FEATURE
                 limit += min_count * len(np.unique(units[is_rest][is_exposed]))
-            elif hides_targets and (is_exposed := find_dominant_rows(rest, rest_groups, min_count)).any():
+            elif (is_exposed := find_dominant_rows(rest[:, errors], rest_groups, min_count)).any():
                 reasons[units[is_rest][is_exposed]] = _EXTREME_TARGET
                 limit += min_count * len(np.unique(units[is_rest][is_exposed]))
             elif not (reason := _find_uncovered_reason(reasons, sizes, min_count)):

@@ -220,6 +220,17 @@ def test_private_rows_show_only_their_mean_and_keep_the_residual_variance():
     assert averaged[:5, 3].var(ddof=1) == pytest.approx(squares / 21)
 
 
+@pytest.mark.parametrize("extremes", ["features", "all"])
+def test_a_wide_table_of_skewed_columns_is_capped_and_not_blended_whole(extremes):
+    rng = np.random.default_rng(0)
+    x, y = rng.lognormal(sigma=1.5, size=(120, 100)), rng.normal(size=(120, 1))
+    x[0, 0], y[1] = 1e3, 50
+    blended = blend_exposed_rows(x, y, 3, rng, extremes=extremes)
+    assert (blended.cells >= 0).sum() <= 6
+    assert (blended.cells[1] >= 0) == (extremes == "all")
+    assert blended.x[0, 0] <= x[1:, 0].max()
+
+
 def test_a_rare_column_shares_no_cell_with_extreme_rows():
     rng = np.random.default_rng(0)
     x, y = rng.normal(size=(100, 3)), rng.normal(size=(100, 1))

@@ -160,7 +160,8 @@ class DisclosedRows(SplitRows):
         rng = make_rng(self.config.seed, Purpose.PARTITION, round=2)
         x, cells, is_left_out = blend_exposed_rows(data.x, targets, min_count, rng, groups, extremes)
         is_blended = (cells >= 0) & (x != data.x)[:, ~is_left_out].any(axis=1)
-        capped_count = int(np.count_nonzero((data.x != true_data.x).any(axis=1)))
+        is_capped = (data.x != true_data.x).any(axis=1) | (cells < 0) & (x != data.x)[:, ~is_left_out].any(axis=1)
+        capped_count = int(np.count_nonzero(is_capped))
         if self.sends_models and (is_blended.any() or is_left_out.any() or capped_count):
             self.summary_notes[rank] = self._describe_blending(int(is_blended.sum()), is_left_out, capped_count)
         if loss != "least-squares" or data.classes or self.config.stream:
