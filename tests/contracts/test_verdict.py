@@ -86,7 +86,7 @@ def test_a_screen_has_stopped_an_attack_exactly_if_the_models_are_those_of_silen
 
 @pytest.mark.parametrize("name", [*filter(claims_a_defence, list_component_names("algorithm"))])
 def test_a_method_has_stopped_an_attack_exactly_if_the_models_are_those_of_silence(name):
-    settings = {"algorithm": name, "rounds": 0 if name in ("auto", "mixed-model") else 10}
+    settings = {"algorithm": name, "rounds": 6 if name in ("auto", "mixed-model") else 10}
     if name == "network-lasso":  # The twin keeps an estimated strength, whereas a run without poison has another.
         settings["algorithm"] += ":strength=0.1"
     if name == "resilient-mtl":  # It uses none of these messages, so only false scales can move its models.

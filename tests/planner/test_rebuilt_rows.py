@@ -6,6 +6,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms.common.slopes import compute_null_gradient
+from dmtl.core.channel import Channel
 from dmtl.core.node import Node
 from dmtl.disclosure.blending import blend_exposed_rows
 from dmtl.disclosure.private_rows import SummedRows
@@ -160,7 +161,7 @@ def test_a_level_that_no_site_reports_is_scaled_like_the_other_rare_ones(tmp_pat
 @pytest.mark.parametrize("algorithm", ["empirical-bayes", "auto:summaries=false", "gossip"])
 def test_no_message_depends_on_the_last_step_on_the_true_rows(algorithm, tmp_path, monkeypatch):
     settings = write_sites_with_rare_levels(tmp_path)
-    send = Node.send
+    send, encode = Node.send, Channel.encode
 
     def run_extend_and_start_again(folder):
         messages = []
@@ -170,7 +171,12 @@ def test_no_message_depends_on_the_last_step_on_the_true_rows(algorithm, tmp_pat
             messages.append(np.array(outbox.common).tobytes())
             return outbox, state
 
+        def record_encoded(channel, block):  # The simulator encodes the messages of all ranks in one call.
+            messages.extend(message.tobytes() for message in block)
+            return encode(channel, block)
+
         monkeypatch.setattr(Node, "send", record)
+        monkeypatch.setattr(Channel, "encode", record_encoded)
         first = dmtl.simulate(**settings, algorithm=algorithm, rounds=60, out=folder)
         assert command("run", f"--resume={folder}", "--rounds=65").code == 0
         dmtl.simulate(**settings, algorithm="diffusion", rounds=2, start_from=str(folder))

@@ -16,8 +16,8 @@ def test_equal_rows_are_fitted_once_with_equal_bits(monkeypatch, loss):
     x = rng.normal(size=60)
     frame = pd.DataFrame({"x": x, "y": (x > rng.normal(size=60)).astype(int), "site": np.arange(60) % 3})
     searches = []
-    choose = _evidence.choose_signal_ratios
-    monkeypatch.setattr(_evidence, "choose_signal_ratios", lambda *given: searches.append(1) or choose(*given))
+    choose = _evidence.search_signal_ratio
+    monkeypatch.setattr(_evidence, "search_signal_ratio", lambda *given: searches.append(1) or choose(*given))
 
     def run():
         _fits.FITS.__init__()
