@@ -42,10 +42,10 @@ def count_rounds(result):
     return max(state.view.round for state in result.states)
 
 
-def measure_kept_gain(result, loss="logistic"):
+def measure_kept_gain(result, loss="logistic", seed=0):
     """Return the share of the gain on perfect links that all ranks but the first keep."""
     metric = "log_loss" if loss == "logistic" else "test_rmse"
-    results = (result, run(loss=loss), run(algorithm="local:best=true", loss=loss))
+    results = (result, run(loss=loss, seed=seed), run(algorithm="local:best=true", loss=loss, seed=seed))
     error, ideal_error, alone_error = (compared.summary()[metric][1:].mean() for compared in results)
     return (alone_error - error) / (alone_error - ideal_error)
 
@@ -109,8 +109,8 @@ def test_a_run_that_is_cut_short_fits_what_has_arrived(limit):
 
 @pytest.mark.parametrize("seconds", [2, 6])
 def test_a_very_slow_rank_leaves_the_others_their_gain_within_a_time_limit(seconds):
-    result = run(DENSE, slow="0:30x", pace=0.1, seconds=seconds, **ASYNC)
-    assert measure_kept_gain(result) > 0.8
+    results = [run(DENSE, slow="0:30x", pace=0.1, seconds=seconds, seed=seed, **ASYNC) for seed in range(4)]
+    assert np.mean([measure_kept_gain(result, seed=seed) for seed, result in enumerate(results)]) > 0.8
 
 
 @pytest.mark.parametrize("readiness", [np.nan, np.inf, -5.0])
