@@ -57,6 +57,7 @@ UNUSED = (
     *("importlib.metadata", "dmtl.algorithms.wrappers.certified", "dmtl.algorithms.wrappers.personal"),
     *("numpy.ma", "dmtl.tasks.torch", "dmtl.algorithms.wrappers.regrouped", "dmtl.cli._commands.models"),
     *("dmtl.algorithms.wrappers.streamed", "dmtl.algorithms.wrappers.tuned"),
+    *("dmtl.core.device", "dmtl.runtime.devices", "dmtl.planner.building.devices"),
 )
 
 
@@ -75,7 +76,7 @@ def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpir
     assert "dmtl.mpi.sync" in modules
     assert not set(UNUSED) & modules
     files = [name for name in modules if name.startswith("dmtl.") and not (ROOT / name.replace(".", "/")).is_dir()]
-    assert len(files) <= 311
+    assert len(files) <= 293
 
 
 def test_the_rank_that_reports_a_plain_run_loads_neither_tuning_nor_the_method_for_neural_networks(tmp_path):

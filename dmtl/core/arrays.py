@@ -1,12 +1,18 @@
-"""Type aliases for arrays. Shapes use ``d`` for parameters, ``k`` for neighbours and ``f`` for vectors in a message."""
+"""Type aliases and small functions for arrays, on the host or on a device.
+
+Shapes use ``d`` for parameters, ``k`` for neighbours and ``f`` for vectors in a message.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from hashlib import sha1
+from typing import Any, TypeGuard, TypeVar
 
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import DTypeLike, NDArray
+
+from dmtl.core.lazy import is_instance_of
 
 Vec = NDArray[np.floating[Any]]
 """One flat parameter vector, of shape (d,)."""
@@ -61,3 +67,36 @@ def find_huge_values(values: NDArray[Any]) -> Mask:
     """Return which ``values`` are infinite or exceed ``LARGEST_VALUE`` in size. NaN is not among them."""
     limit = np.float64(LARGEST_VALUE)  # A Python number would be cast to the type of the values.
     return (values > limit) | (values < -limit)
+
+
+def is_on_device(value: object) -> TypeGuard[Any]:
+    """Return whether a value is an ``OnDevice``, without loading ``core.device``, which only PyTorch's runs need."""
+    return type(value) is not np.ndarray and is_instance_of(value, "dmtl.core.device.array:OnDevice")
+
+
+def make_empty(shape: int | tuple[int, ...], like: Any, dtype: DTypeLike | None = None) -> Any:
+    """Return uninitialised long rows beside the array ``like``, which may also be numpy's, by default of its type."""
+    dtype = like.dtype if dtype is None else np.dtype(dtype)
+    if is_on_device(like):
+        return like.make_empty(shape, dtype)
+    return np.empty(shape, dtype, like=like)
+
+
+def make_zeros(shape: int | tuple[int, ...], like: Any, dtype: DTypeLike | None = None) -> Any:
+    """Return long rows of zeros, where ``make_empty`` would."""
+    dtype = like.dtype if dtype is None else np.dtype(dtype)
+    if is_on_device(like):
+        return like.make_zeros(shape, dtype)
+    return np.zeros(shape, dtype, like=like)
+
+
+def get_version(vector: Any) -> object:
+    """Return a key for caches that differs for vectors with other numbers, without reading those on a device."""
+    if is_on_device(vector):
+        return vector.get_version()
+    return sha1(np.ascontiguousarray(vector).data, usedforsecurity=False).digest()
+
+
+def stack_rows(vectors: Sequence[Any]) -> NDArray[Any]:
+    """Return ``np.array(vectors)``, on their device if they have one."""
+    return np.stack(vectors) if vectors and is_on_device(vectors[0]) else np.array(vectors)

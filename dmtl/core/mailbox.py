@@ -29,8 +29,7 @@ from numpy.typing import DTypeLike, NDArray
 from dmtl.core._batched.functions import get_node_rows
 from dmtl.core._batched.ragged import Layout, Ragged, find_layout
 from dmtl.core._batched.values import Indices, PerNode, count_nodes, select_nodes, unbatch_nodes
-from dmtl.core.arrays import find_unique
-from dmtl.core.device.array import OnDevice
+from dmtl.core.arrays import find_unique, is_on_device
 from dmtl.core.types import Block, Inbox, Mask, Mat, Outbox, Vec, View
 
 # The marker by item size. It is a quiet NaN, because some processors alter a signalling one when they copy it.
@@ -75,7 +74,7 @@ def compute_weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tup
 
     The squared norm is cheap, and saves searching all rows for NaN. A long result is written into ``out``, if given.
     """
-    if isinstance(rows, OnDevice):
+    if is_on_device(rows):
         value = weights @ rows
         return value, value.dot(value)
     if rows.shape[1] >= _LONG or (out is not None and rows.size > _SMALL):
@@ -86,7 +85,7 @@ def compute_weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tup
 
 def sum_weighted_rows(weights: Vec, rows: Mat, out: Vec | None = None) -> Vec:
     """Return the sum of ``compute_weighted_sum`` without its norm, for which the host would wait for a device."""
-    return weights @ rows if isinstance(rows, OnDevice) else compute_weighted_sum(weights, rows, out)[0]
+    return weights @ rows if is_on_device(rows) else compute_weighted_sum(weights, rows, out)[0]
 
 
 def _sum_in_chunks(weights: Vec, rows: Mat, value: Vec) -> tuple[Vec, float]:
@@ -213,7 +212,7 @@ class ShorteningMailbox(Mailbox):
 
 def make_inbox(block: Block, age: NDArray[np.int64]) -> Inbox:
     """Wrap ``block`` (1 + k, f, d), whose first row is the local message, in a read-only inbox."""
-    if isinstance(block, OnDevice):
+    if is_on_device(block):
         return DeviceInbox(block, age)
     if type(block) is not np.ndarray and count_nodes(block):
         return _make_batched_inbox(block, age)
@@ -293,7 +292,7 @@ class DeviceInbox(Inbox):
 
     def __new__(cls, block: Any, age: NDArray[np.int64], is_within_cap: Mask | None = None) -> DeviceInbox:
         """Create the inbox."""
-        rows = tuple([OnDevice(vectors) for vectors in block.tensor.unbind(1)])
+        rows = tuple([type(block)(vectors) for vectors in block.tensor.unbind(1)])
         inbox = tuple.__new__(cls, (block[1:], age, rows, block.reshape(len(block), -1), MAX_NORM[block.itemsize]))
         inbox._is_within_cap = is_within_cap
         return inbox
@@ -336,7 +335,7 @@ class DeferredInbox(Inbox):
         """Return an ordinary inbox with the same messages."""
         if (block := self._get_block()) is None:
             block = self._assemble()
-            if isinstance(block, OnDevice):
+            if is_on_device(block):
                 return make_inbox(block, self.age)
             block = lend_array(block)
             self._get_block = ref(block)
@@ -413,9 +412,10 @@ def apply_delays(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -
 
 def expand_outbox(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Block:
     """Expand an outbox into one read-only message for each target, of shape (k_out, f, d), as an attack needs it."""
-    if isinstance(outbox.edges, OnDevice):
-        return outbox.edges
-    if outbox.edges is None and outbox.common and isinstance(outbox.common[0], OnDevice):
+    if outbox.edges is not None and is_on_device(outbox.edges):
+        device_block: Block = outbox.edges
+        return device_block
+    if outbox.edges is None and outbox.common and is_on_device(outbox.common[0]):
         return np.broadcast_to(np.stack(outbox.common).astype(dtype, copy=False), (targets, *shape))
     if outbox.edges is not None:
         block = outbox.edges.view()

@@ -55,7 +55,6 @@ from dmtl.planner.screening.powerless import explain_replaced_attacks
 from dmtl.planner.screening.precedence import decide_screened_form
 from dmtl.planner.stages.network import Byzantine
 from dmtl.planner.stages.situation import RunFacts
-from dmtl.planner.stages.task_level import warn_of_task_level_columns
 from dmtl.settings.config import Config, Planning, resolve_scales
 from dmtl.settings.registry import BUILTIN
 from dmtl.settings.specs import complete_spec, describe_screen, make_from_spec, make_screen
@@ -382,6 +381,8 @@ def _add_messages(run: Plan, request: Config, facts: RunFacts) -> Plan:
         *warn_of_late_faults(run),
     )
     if request.planning.needs_effects:
+        from dmtl.planner.stages.task_level import warn_of_task_level_columns
+
         own_ranks = run.own if run.apart else None
         warnings += (*warn_of_task_level_columns(run.method, run.task, run.pool, run.rows, own_ranks),)
     notes = (*list_reasons(run.decisions, Notice.NOTE), *inferences)

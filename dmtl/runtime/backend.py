@@ -30,6 +30,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 import numpy as np
 
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError, DmtlError, ResultsError, TransportError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
@@ -37,10 +38,10 @@ from dmtl.planner.common.caches import bind_weakly
 from dmtl.planner.plan import Plan
 from dmtl.results.storage.folder import locate_run_folder
 from dmtl.results.storage.sites import Site
+from dmtl.runtime._node_batches import has_method_terminated
 from dmtl.runtime.abilities import UnsupportedFeatures
 from dmtl.runtime.groups import Group, Places, TwinExchange
 from dmtl.runtime.signals import StopSignals
-from dmtl.runtime.simulated import has_method_terminated
 
 T = TypeVar("T")
 States = Sequence[NodeState]
@@ -284,6 +285,15 @@ class Backend(ABC):
 
     def exit(self, code: int) -> None:  # noqa: B027
         """Shut down the transport, and end the process if that requires it. Only the command line calls this."""
+
+
+def choose_devices(plan: Plan, nodes: Sequence[Node]) -> Sequence[Node]:
+    """Return the nodes of a process, on a device if possible. Only tasks of PyTorch load the code for devices."""
+    if not is_instance_of(nodes[0].task, "dmtl.tasks.torch:TorchTask"):
+        return nodes
+    from dmtl.runtime.devices import place_nodes
+
+    return place_nodes(plan, nodes)
 
 
 def describe_shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:

@@ -36,8 +36,7 @@ from dmtl.results.storage.checkpoints import make_guaranteed_round
 from dmtl.results.storage.folder import EventLog, locate_run_folder
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.abilities import Feature, UnsupportedFeatures, check_features, is_feature_supported
-from dmtl.runtime.backend import Backend, Run, States
-from dmtl.runtime.devices import place_nodes
+from dmtl.runtime.backend import Backend, Run, States, choose_devices
 from dmtl.runtime.groups import Group, GroupState, SingleRank, place_ranks
 from dmtl.runtime.links.addresses import choose_listen_address, compute_machine_id
 from dmtl.runtime.memory import keep_freed_memory
@@ -139,7 +138,7 @@ class Connected(Backend):
         plan = self.take(planner(config, 0, collective), restrictions)
         plan.agree()
         placement = place_ranks(plan, collective.size, collective) if self.has_groups(plan) else None
-        self.nodes = place_nodes(plan, [plan.node(rank) for rank in plan.held])
+        self.nodes = choose_devices(plan, [plan.node(rank) for rank in plan.held])
         self.unit = Group(self.nodes, placement, collective.rank) if placement else self.nodes[0]
         return plan
 

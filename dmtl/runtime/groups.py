@@ -33,13 +33,13 @@ from dmtl.data.collective import Collective
 from dmtl.network.weights import Links
 from dmtl.planner.plan import Plan
 from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content, view_content
-from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import get_round
+from dmtl.runtime._node_batches import get_round, has_method_terminated
 from dmtl.runtime.board import ALL, Board
-from dmtl.runtime.simulated import LocalRound, has_method_terminated
 
 if TYPE_CHECKING:
+    from dmtl.runtime._joint import JointNodes
     from dmtl.runtime._shared_board import SharedBoard
+    from dmtl.runtime.simulated import LocalRound
 
 States = Sequence[NodeState]
 Record = Callable[[States], None]
@@ -169,8 +169,11 @@ class Group:
         )
         """The view that the transport needs. Its neighbours are processes, and it has no weights."""
         self._local_round: LocalRound | None = None
-        self._joint_nodes = JointNodes(nodes, places.process) if nodes[0].algorithm._joint_rounds() else None
-        if self._joint_nodes:
+        self._joint_nodes: JointNodes | None = None
+        if nodes[0].algorithm._joint_rounds():
+            from dmtl.runtime._joint import JointNodes
+
+            self._joint_nodes = JointNodes(nodes, places.process)
             self.message_shape = self._joint_nodes.message_shape
 
     @property
@@ -243,6 +246,8 @@ class Group:
         if self._joint_nodes:
             return partial(self._joint_nodes.run_round, states, exchange)
         if self._local_round is None:
+            from dmtl.runtime.simulated import LocalRound
+
             border = _Border(self, exchange) if exchange and (self.incoming_slots or self.outgoing_slots) else None
             self._local_round = LocalRound(
                 self.nodes, dict(zip(self.nodes, states, strict=True)), border, self.keeps_inboxes

@@ -9,7 +9,7 @@ If some ranks are in other processes, a ``Border`` carries the messages between 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from math import prod
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -20,19 +20,19 @@ from dmtl.core._batched.ragged import Layout
 from dmtl.core._batched.values import from_batch
 from dmtl.core.arrays import group_by
 from dmtl.core.channel import Channel
-from dmtl.core.device.lockstep import Lockstep
-from dmtl.core.device.node import DeviceNode
 from dmtl.core.errors import ConfigError, DivergedError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.loop import Stop, is_record_due
 from dmtl.core.mailbox import MIN_DEFERRED_BYTES, find_silent, make_inbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Outbox
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, get_round
+from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, get_round, has_method_terminated
 from dmtl.runtime._similar_nodes import group_by_degree, has_pure_components
 from dmtl.runtime.board import Board, Link, Reader, Writer
 
 if TYPE_CHECKING:
+    from dmtl.core.device.lockstep import Lockstep
     from dmtl.runtime._shared_board import SharedBoard
 
 RecordRank = Callable[[int, NodeState], None]
@@ -87,19 +87,6 @@ def connect_nodes(nodes: Sequence[Node], states: Sequence[NodeState]) -> JointNo
     if nodes[0].algorithm._joint_rounds():
         return JointNodes(nodes, np.zeros(len(nodes), np.int64))
     return LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
-
-
-def has_method_terminated(nodes: Collection[Node], states: Iterable[NodeState]) -> bool:
-    """Return whether the method has terminated on all ``nodes`` that do not attack, or on all if all attack."""
-    if isinstance(states, States) and states.batched and (first_batch := states.batched[0]).joined is not None:
-        try:
-            if not (first_batch.batch.node.attack or first_batch.batch.node.algorithm.done(first_batch.joined.model)):
-                return False
-        except Exception as error:  # The members may differ, so they are asked one by one below.
-            first_batch.batch.log_fallback("the test for termination", error)
-    has_honest_node = not all(node.attack for node in nodes)
-    pairs = zip(nodes, states, strict=True)
-    return all(node.algorithm.done(state.model) for node, state in pairs if not (has_honest_node and node.attack))
 
 
 class Border(Protocol):
@@ -232,7 +219,11 @@ class LocalRound:
         self.nodes = nodes
         self._border = border
         self._rushing = border.rushing if border else frozenset(rank for rank, node in nodes.items() if node.rushing)
-        self._lockstep = Lockstep() if _find_device(nodes) else None
+        self._lockstep: Lockstep | None = None
+        if _find_device(nodes):
+            from dmtl.core.device.lockstep import Lockstep
+
+            self._lockstep = Lockstep()
         batches = [] if self._lockstep else form_batches(nodes.values())
         self._boards = _make_boards(nodes, border.incoming if border else (), bool(batches))
         for rank in self._rushing & nodes.keys():
@@ -374,7 +365,10 @@ class LocalRound:
 
 def _find_device(nodes: Mapping[int, Node]) -> str:
     """Return the device on which the nodes keep their models, or an empty string for the host."""
-    return next((node.device for node in nodes.values() if isinstance(node, DeviceNode)), "")
+    device_nodes: Iterable[Any] = (
+        node for node in nodes.values() if is_instance_of(node, "dmtl.core.device.node:DeviceNode")
+    )
+    return next((node.device for node in device_nodes), "")
 
 
 def _make_boards(nodes: Mapping[int, Node], incoming_links: Sequence[Link], has_batches: bool) -> dict[Any, Any]:

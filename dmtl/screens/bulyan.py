@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._donation import get_output_buffer
-from dmtl.core.device.array import make_empty
+from dmtl.core.arrays import make_empty
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens.common.budget import Budgeted

@@ -17,8 +17,7 @@ import numpy as np
 from dmtl.core._batched.values import is_true_on_any_node
 from dmtl.core._donation import get_donated_view
 from dmtl.core._screen_result import call_screen, check_finite, is_built_in
-from dmtl.core.device.array import OnDevice
-from dmtl.core.device.passes import find_equal_rows
+from dmtl.core.arrays import is_on_device
 from dmtl.core.message_status import Status
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
 from dmtl.screens.common.distances import split_columns
@@ -224,10 +223,12 @@ def _mark_local_copies(rows: Mat) -> Mask:
 def _find_replaced(input_rows: Mat, output_rows: Mat) -> Mask:
     """Return a mask (k,) of the neighbours whose rows a pre-screen has replaced by the local vector."""
     local_row = output_rows[0]
-    if isinstance(local_row, OnDevice):
+    if is_on_device(local_row):
         first_column = output_rows[:, 0]
         if not (first_column[1:] == first_column[0]).any():
             return np.zeros(len(first_column) - 1, np.bool_)
+        from dmtl.core.device.passes import find_equal_rows
+
         is_local, was_local = find_equal_rows((output_rows[1:], input_rows[1:]), local_row)
         is_new_copy: Mask = is_local & ~was_local
         return is_new_copy

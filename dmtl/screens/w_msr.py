@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dmtl.core.device.array import make_empty
+from dmtl.core.arrays import make_empty
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens.common.budget import Budgeted

@@ -20,9 +20,8 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import Batched, BatchError, number
 from dmtl.core._component import default
+from dmtl.core.arrays import get_version
 from dmtl.core.checks import check_non_negative
-from dmtl.core.device.array import get_version
-from dmtl.core.device.transfers import upload
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.task._extensions import Classifier
@@ -81,6 +80,8 @@ def select_rows(part: Part, rows: Any) -> Part:
     targets: Any = part.y
     # The rows of a batch of ranks answer for any attribute, so the class is asked. PyTorch's own copy would wait.
     if hasattr(type(targets), "is_cuda") and targets.is_cuda and type(rows) is np.ndarray:
+        from dmtl.core.device.transfers import upload
+
         rows = upload(np.flatnonzero(rows) if rows.dtype == np.bool_ else rows, part.y.device)
     return type(part)._make(None if column is None else column[rows] for column in part)
 

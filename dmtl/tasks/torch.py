@@ -10,8 +10,9 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
+from dmtl.core.arrays import get_version
 from dmtl.core.checks import check_at_least
-from dmtl.core.device.array import OnDevice, get_version
+from dmtl.core.device.array import OnDevice
 from dmtl.core.device.transfers import download
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer

@@ -10,7 +10,6 @@ from typing import TypeVar
 
 import numpy as np
 
-from dmtl.algorithms.common.refit import refit_intercepts
 from dmtl.algorithms.consensus.extrema import compute_robust_maximum
 from dmtl.core._component import Component
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -28,6 +27,8 @@ def compute_null_gradient(task: Task) -> Vec:
 
     In the null model, all parameters are 0 except the intercepts, which minimise the loss.
     """
+    from dmtl.algorithms.common.refit import refit_intercepts
+
     return task.grad(refit_intercepts(task, np.zeros(task.dim)))[: task.dim - task.intercepts]
 
 
@@ -36,6 +37,8 @@ def descend_from_null_model(task: Task) -> Vec:
 
     The step has the length that minimises a quadratic approximation of the loss.
     """
+    from dmtl.algorithms.common.refit import refit_intercepts
+
     w = refit_intercepts(task, np.zeros(task.dim))
     g = task.grad(w)
     g[task.dim - task.intercepts :] = 0

@@ -10,7 +10,7 @@ from numpy.typing import DTypeLike
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.core._batched.values import number
-from dmtl.core.device.array import to_host
+from dmtl.core.arrays import is_on_device
 from dmtl.core.types import Inbox
 
 VOTE = 0.25
@@ -72,7 +72,11 @@ class Question(NamedTuple):
 
     def advance(self, inbox: Inbox, reach: Reach) -> Question:
         """Return the state after a round with the messages in ``inbox``."""
-        numbers, valid, roots = to_host(inbox.messages[:, 0, :1]), inbox.valid, reach.roots
+        numbers, valid, roots = inbox.messages[:, 0, :1], inbox.valid, reach.roots
+        if is_on_device(numbers):
+            from dmtl.core.device.array import to_host
+
+            numbers = to_host(numbers)
         if not self.sum.is_complete(roots):
             return self._replace(sum=self.sum.advance(numbers, valid, roots))
         if self.known.is_complete(roots):

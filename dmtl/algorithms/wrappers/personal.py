@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._inference import Inference
-from dmtl.core.device.array import make_empty, stack_rows
+from dmtl.core.arrays import make_empty, stack_rows
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.task import Halving, Layer

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
-from hashlib import sha1
 from math import prod
 from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
-from numpy.typing import DTypeLike, NDArray
+from numpy.typing import DTypeLike
 
 from dmtl.core.device.transfers import TRAFFIC, Tensor, download, load_torch, upload, upload_indices
 
@@ -142,6 +141,14 @@ class OnDevice(_Operators):  # type: ignore[misc]
         if value.ndim or value != value:  # An upload keeps the bits of the NaN that marks silence.
             return upload(value, self.tensor.device)
         return self.tensor.new_full((), value.item(), dtype=_to_torch_dtype(dtype))
+
+    def make_empty(self, shape: int | tuple[int, ...], dtype: np.dtype[Any]) -> OnDevice:
+        """Return uninitialised long rows on this device."""
+        return OnDevice(self.tensor.new_empty(shape, dtype=_to_torch_dtype(dtype)))
+
+    def make_zeros(self, shape: int | tuple[int, ...], dtype: np.dtype[Any]) -> OnDevice:
+        """Return long rows of zeros on this device."""
+        return OnDevice(self.tensor.new_zeros(shape, dtype=_to_torch_dtype(dtype)))
 
     def list_tiles(self, start: int = 0, stop: int | None = None, rows: int = 0) -> list[slice]:
         """Return ranges of columns in which temporary arrays of as many rows as this, or of ``rows``, stay small."""
@@ -386,7 +393,7 @@ _TRANSLATIONS: dict[Any, Callable[..., Any]] = {
     np.concatenate: lambda self, parts, axis=0: OnDevice(load_torch().cat(_place_all(self, parts), axis)),
     np.count_nonzero: lambda self, array, axis=None: (array != 0).sum(axis),
     np.dot: lambda self, left, right: left @ right,
-    np.empty_like: lambda self, array: make_empty(array.shape, array),
+    np.empty_like: lambda self, array: array.make_empty(array.shape, array.dtype),
     np.full_like: _fill_like,
     np.linalg.norm: _compute_norm,
     np.ndim: lambda self, array: array.ndim,
@@ -401,34 +408,6 @@ _TRANSLATIONS: dict[Any, Callable[..., Any]] = {
     np.where: _where,
     np.zeros_like: lambda self, array, dtype=None: _fill_like(self, array, 0, dtype),
 }
-
-
-def make_empty(shape: int | tuple[int, ...], like: Any, dtype: DTypeLike | None = None) -> Any:
-    """Return uninitialised long rows beside the array ``like``, which may also be numpy's, by default of its type."""
-    dtype = like.dtype if dtype is None else np.dtype(dtype)
-    if type(like) is OnDevice:
-        return OnDevice(like.tensor.new_empty(shape, dtype=_to_torch_dtype(dtype)))
-    return np.empty(shape, dtype, like=like)
-
-
-def make_zeros(shape: int | tuple[int, ...], like: Any, dtype: DTypeLike | None = None) -> Any:
-    """Return long rows of zeros, where ``make_empty`` would."""
-    dtype = like.dtype if dtype is None else np.dtype(dtype)
-    if type(like) is OnDevice:
-        return OnDevice(like.tensor.new_zeros(shape, dtype=_to_torch_dtype(dtype)))
-    return np.zeros(shape, dtype, like=like)
-
-
-def get_version(vector: Any) -> object:
-    """Return a key for caches that differs for vectors with other numbers, without reading those on a device."""
-    if type(vector) is OnDevice:
-        return vector.get_version()
-    return sha1(np.ascontiguousarray(vector).data, usedforsecurity=False).digest()
-
-
-def stack_rows(vectors: Sequence[Any]) -> NDArray[Any]:
-    """Return ``np.array(vectors)``, on their device if they have one."""
-    return np.stack(vectors) if vectors and type(vectors[0]) is OnDevice else np.array(vectors)
 
 
 def _map_leaves(function: Callable[[Any], Any], value: Any) -> Any:

@@ -18,12 +18,13 @@ from dmtl.core.task import TaskSettings
 from dmtl.planner.common.batching import log_fallback
 from dmtl.planner.common.caches import BatchedCache
 from dmtl.planner.preprocessing.datasets import Datasets
-from dmtl.tasks.least_squares import LeastSquares
-from dmtl.tasks.logistic import Logistic
 from dmtl.tasks.rows import RowTask
-from dmtl.tasks.softmax import Softmax
 
-_LINEAR_SETTINGS = (LeastSquares, Logistic, Softmax)
+_LINEAR_SETTINGS = (
+    "dmtl.tasks.least_squares:LeastSquares",
+    "dmtl.tasks.logistic:Logistic",
+    "dmtl.tasks.softmax:Softmax",
+)
 """The settings whose ``build`` accepts batches and whose tasks have ``ridged``. A subclass might support neither."""
 
 
@@ -95,7 +96,8 @@ class Builder:
 
 def can_change_ridge(settings: Any) -> bool:
     """Return whether the tasks of these settings can be derived from the tasks without a ridge."""
-    return type(settings) in _LINEAR_SETTINGS and not isinstance(settings.l2, str)
+    class_path = f"{type(settings).__module__}:{type(settings).__qualname__}"
+    return class_path in _LINEAR_SETTINGS and not isinstance(settings.l2, str)
 
 
 @cache

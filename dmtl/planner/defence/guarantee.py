@@ -40,6 +40,7 @@ import numpy as np
 from dmtl.algorithms.common.solvers import can_take_proximal_steps
 from dmtl.core._claim import NO_INFLUENCE, Claim, Evidence, ForceLimit
 from dmtl.core.inheritance import is_builtin, is_declared
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Proximable, Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.inputs.kinds import Change, Kind, add_brief, add_remedy, find_kind, tag_sentence
@@ -60,8 +61,6 @@ from dmtl.planner.preprocessing.scales import POOLED_TRUST
 from dmtl.screens.piped import Piped
 from dmtl.settings.config import NEURAL_LOSSES
 from dmtl.settings.specs import find_builtin
-from dmtl.tasks.logistic import LogisticTask
-from dmtl.tasks.softmax import SoftmaxTask
 
 MAX_CONDITION_NUMBER = 200.0
 """The largest condition number of a loss whose rows count as determining the model."""
@@ -338,7 +337,10 @@ def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
 
     def assess_rank(rank: int) -> list[Vec]:
         task = tasks.get(rank)
-        has_bounded_gradient = isinstance(task, LogisticTask | SoftmaxTask)
+        has_bounded_gradient = any(
+            is_instance_of(task, path)
+            for path in ("dmtl.tasks.logistic:LogisticTask", "dmtl.tasks.softmax:SoftmaxTask")
+        )
         is_determined = isinstance(task, Smooth) and task.smoothness <= MAX_CONDITION_NUMBER * task.strong_convexity
         is_determined &= not can_take_proximal_steps(plan.method, task)  # The limit was measured for gradient steps.
         is_determined &= Needs.CLIPPING not in plan.method.needs  # The answer would not be private.

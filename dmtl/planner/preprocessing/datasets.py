@@ -24,7 +24,6 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import coarsen_report, is_dictionary, make_dictionary, make_empty_report
 from dmtl.data._dictionary import Dictionary, agree_on_marginals, describe_marginals
 from dmtl.data.collective import ROWS
-from dmtl.data.features import map_features
 from dmtl.data.pool import Dataset
 from dmtl.data.split import cast_dataset, count_repeats, replace_training_rows
 from dmtl.inputs.text import quote_names
@@ -179,7 +178,11 @@ class Datasets(ScaledRows, HashedRows):
                 data = poison(data, rng)
         if self.can_discount_groups and (self.uses_evidence or is_alone):
             data = replace(data, discounts_groups=True, discounts_evenly=self.pool.min_count > 1 and not is_alone)
-        return cast_dataset(map_features(data, features) if features else data, self.config.dtype)
+        if features:
+            from dmtl.data.features import map_features
+
+            data = map_features(data, features)
+        return cast_dataset(data, self.config.dtype)
 
     @property
     def can_discount_groups(self) -> bool:

@@ -33,7 +33,7 @@ import msgspec
 import numpy as np
 
 from dmtl.algorithms import wrappers
-from dmtl.core.device.array import OnDevice, to_host
+from dmtl.core.arrays import is_on_device
 from dmtl.core.errors import ResultsError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
@@ -91,7 +91,11 @@ def make_checkpoint(state: NodeState) -> Checkpoint:
     view = state.view
     received = (state.inbox.flat, state.inbox.age) if view.colluders else ()
     checkpoint = Checkpoint(view.round, view.trust, state.model, state.memory, state.attack, received, state.channel)
-    return to_host(checkpoint) if isinstance(getattr(state.model, "x", None), OnDevice) else checkpoint
+    if is_on_device(getattr(state.model, "x", None)):
+        from dmtl.core.device.array import to_host
+
+        checkpoint = to_host(checkpoint)
+    return checkpoint
 
 
 def flatten_to_arrays(state: Any, path: str = "") -> dict[str, Any]:

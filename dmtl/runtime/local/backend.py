@@ -16,8 +16,7 @@ from dmtl.network.conditions import Conditions
 from dmtl.planner.plan import Plan
 from dmtl.runtime._node_batches import get_round
 from dmtl.runtime.abilities import ONE_PROCESS, VIRTUAL_CLOCK, UnsupportedFeatures
-from dmtl.runtime.backend import Backend, Run, States, describe_shape_mismatch
-from dmtl.runtime.devices import place_nodes
+from dmtl.runtime.backend import Backend, Run, States, choose_devices, describe_shape_mismatch
 from dmtl.runtime.links._news import is_relay, needs_news
 from dmtl.runtime.local.simulated_async import compute_synchronous_times, simulate_async
 from dmtl.runtime.simulated import run_nodes
@@ -42,7 +41,7 @@ class Local(Backend):
         self.nodes = self.nodes or [plan.node(rank) for rank in range(plan.topology.size)]
         if message := describe_shape_mismatch([node.message_shape for node in self.nodes]):
             raise CompatibilityError(message)
-        self.nodes = place_nodes(plan, self.nodes)
+        self.nodes = choose_devices(plan, self.nodes)
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Begin the run, and notify the user if several ranks share this process."""

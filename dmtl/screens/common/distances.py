@@ -15,8 +15,7 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import choose_array, is_true_on_any_node, number
 from dmtl.core._donation import get_output_buffer, make_writable, take_row
-from dmtl.core.device.array import OnDevice
-from dmtl.core.device.passes import sum_squared_differences
+from dmtl.core.arrays import is_on_device
 from dmtl.core.mailbox import sum_weighted_rows
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Vec
@@ -34,8 +33,9 @@ _TIE_TOLERANCE = 1e-9
 
 def split_columns(rows: Mat) -> Iterable[slice]:
     """Return slices that split the columns of ``rows`` (m, d) into tiles, which on the host fit in the cache."""
-    if isinstance(rows, OnDevice):
-        return rows.list_tiles()
+    if is_on_device(rows):
+        tiles: list[slice] = rows.list_tiles()
+        return tiles
     d = rows.shape[1]
     return (slice(start, min(start + TILE, d)) for start in range(0, d, TILE))
 
@@ -74,7 +74,9 @@ def compute_distances_from(rows: Mat, centre: Vec) -> NDArray[np.float64]:
 
 def _compute_squared_norms(rows: Mat, centre: Vec, dtype: np.dtype[Any], scale: float) -> NDArray[np.float64]:
     """Return the squared norms (m,) of ``scale * (rows - centre)``, subtracted in ``dtype`` and summed in float64."""
-    if isinstance(rows, OnDevice):
+    if is_on_device(rows):
+        from dmtl.core.device.passes import sum_squared_differences
+
         return sum_squared_differences(rows, centre, scale)
     if scale == 1.0 and dtype == rows.dtype == centre.dtype and compiled.can_compile_sums(rows):
         return compiled.sum_squared_differences(rows, centre)

@@ -18,8 +18,7 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.values import Batched, apply_over_nodes
 from dmtl.core._donation import get_output_buffer, take_row
-from dmtl.core.device.array import OnDevice
-from dmtl.core.device.passes import multiply_differences
+from dmtl.core.arrays import is_on_device
 from dmtl.core.mailbox import sum_weighted_rows
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Vec
@@ -42,7 +41,7 @@ _MAX_SMALL_WORK = 2**16
 
 def is_small(rows: Mat) -> bool:
     """Return whether ``rows`` (m, d) are so few and short that the number of calls matters more than their work."""
-    return len(rows) * rows.size <= _MAX_SMALL_WORK and not isinstance(rows, OnDevice)
+    return len(rows) * rows.size <= _MAX_SMALL_WORK and not is_on_device(rows)
 
 
 def compute_gram(rows: Mat, indices: NDArray[np.intp] | None = None, is_uncentred: bool = False) -> NDArray[np.float64]:
@@ -52,7 +51,9 @@ def compute_gram(rows: Mat, indices: NDArray[np.intp] | None = None, is_uncentre
     subtracted. An entry depends only on its own two rows and on the first row, so a huge vector among the other rows
     costs it no accuracy.
     """
-    if isinstance(rows, OnDevice):
+    if is_on_device(rows):
+        from dmtl.core.device.passes import multiply_differences
+
         selected_rows = rows if indices is None else rows[indices]
         centre = np.zeros_like(rows[0]) if is_uncentred else selected_rows[0]
         return multiply_differences([selected_rows], centre).squeeze(axis=0)
@@ -103,7 +104,7 @@ def compute_squared_distances(rows: Mat) -> NDArray[np.float64]:
     if is_small(rows):
         return apply_over_nodes(_sum_squared_differences, rows.astype(np.float64, copy=False))
     probe = rows[:, :_PROBE_COLUMNS]
-    is_centring_free = isinstance(rows, OnDevice) or compiled.can_compile_sums(rows, pairs=True)
+    is_centring_free = is_on_device(rows) or compiled.can_compile_sums(rows, pairs=True)
     is_centring_costly = probe.shape != rows.shape and not is_centring_free
     is_uncentred = is_centring_costly and not _convert_gram_to_squares(compute_gram(probe, is_uncentred=True))[1].any()
     squared_distances, is_inaccurate = _convert_gram_to_squares(compute_gram(rows, is_uncentred=is_uncentred))

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.device.array import make_empty
+from dmtl.core.arrays import make_empty
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens.common.ordering import Tally, compute_tile_width, iterate_order_statistics

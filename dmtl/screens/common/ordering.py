@@ -14,8 +14,7 @@ from numpy.typing import NDArray
 from dmtl.core._batched.functions import sort_first_axis
 from dmtl.core._batched.values import Batched
 from dmtl.core._sorting_networks import build_program
-from dmtl.core.device.array import OnDevice, make_empty
-from dmtl.core.device.passes import average_order_statistics, order_columns
+from dmtl.core.arrays import is_on_device, make_empty
 from dmtl.core.message_status import Status, make_status_codes
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens.common import compiled
@@ -34,7 +33,7 @@ _MIN_TILE_COLUMNS = 8192
 
 def compute_tile_width(rows: Mat) -> int:
     """Return the width, at least 1, of the widest of the nearly equal tiles into which ``rows`` (m, d) is split."""
-    if isinstance(rows, OnDevice):
+    if is_on_device(rows):
         return int(rows.list_tiles()[0].stop)
     m, d = len(rows), rows.shape[1]
     max_width = max(_TILE_BYTES // (m * rows.itemsize), _MIN_TILE_COLUMNS)
@@ -54,7 +53,9 @@ def iterate_order_statistics(
     """
     width = compute_tile_width(rows)
     column_slices = (slice(start, min(start + width, rows.shape[1])) for start in range(0, rows.shape[1], width))
-    if isinstance(rows, OnDevice):
+    if is_on_device(rows):
+        from dmtl.core.device.passes import order_columns
+
         return ((tile, order_columns(rows[:, tile], first, positions, summed_positions)) for tile in column_slices)
     # The choice depends on the shape and never on the tile, because the two algorithms add in different orders.
     if 2 <= len(rows) - first <= _MAX_NETWORK_ROWS and rows.shape[1] >= _MIN_COLUMNS_PER_ROW * len(rows):
@@ -97,7 +98,9 @@ def average_middle_values(rows: Mat, low: int, high: int, trimmed: bool) -> Mixe
     the mean of the local value and of the neighbours' order statistics from ``low`` to ``high``. The trust in a
     neighbour is the share of columns in which its value lies between these two order statistics.
     """
-    if isinstance(rows, OnDevice):
+    if is_on_device(rows):
+        from dmtl.core.device.passes import average_order_statistics
+
         value, trust = average_order_statistics(rows, low, high, trimmed)
         return Mixed(value, trust, (), make_status_codes(trust, Status.EXTREME))
     first, summed_positions = (1, range(low, high + 1)) if trimmed else (0, range(0))
@@ -191,7 +194,7 @@ class Tally:
     def _count_kept(self, is_kept: NDArray[np.bool_]) -> NDArray[np.bool_]:
         """Add the true entries of each row of the mask (k, t) to that neighbour's count, and return the mask."""
         # Numpy counts ten times as fast without an axis, so long rows are counted singly and short ones in one call.
-        counts_singly = is_kept.shape[1] > _MAX_SHORT_COLUMNS and not isinstance(is_kept, OnDevice)
+        counts_singly = is_kept.shape[1] > _MAX_SHORT_COLUMNS and not is_on_device(is_kept)
         self._counts += [np.count_nonzero(row) for row in is_kept] if counts_singly else is_kept.sum(axis=1)
         return is_kept
 

@@ -16,15 +16,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, NamedTuple, Self, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
 
 import numpy as np
 
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.likelihood import Likelihood
-from dmtl.stats.linear.classifier import ClassRows, choose_precision
 from dmtl.stats.linear.spectrum import CentredRows, Spectrum, find_own_scales
+
+if TYPE_CHECKING:
+    from dmtl.stats.linear.classifier import ClassRows
 
 MAX_BATCHED_FEATURES = 64
 """Regressions with up to this many features are conditioned in batches. Copying more axes would cost what it saves."""
@@ -239,6 +241,8 @@ class ClassifierPosterior(TaskPosterior):
     @cached_property
     def class_rows(self) -> ClassRows:
         """The likelihood of points."""
+        from dmtl.stats.linear.classifier import ClassRows, choose_precision
+
         rows = self.rows
         y = rows.observations.y
         scores = rows.shape[1]

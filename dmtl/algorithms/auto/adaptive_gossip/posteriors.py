@@ -24,7 +24,6 @@ from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Mat, Vec
-from dmtl.stats.linear.classifier import Fit
 from dmtl.stats.linear.numerics import CANCELLATION_TOLERANCE, normalise_log_weights
 from dmtl.stats.linear.posterior import PosteriorGrid, compute_log_evidence, compute_posteriors
 from dmtl.stats.linear.ridge_prior import compute_log_prior
@@ -295,7 +294,7 @@ class _OfClasses(OwnPosterior):
         deviations = self._list_deviations(*variances)
         fits = rows.assess(scores)
         best = (fits.misfits + np.square(starts / deviations).sum(axis=(1, 2)) / 2).argmin()
-        fit = Fit(*(field[best] for field in fits))
+        fit = type(fits)(*(field[best] for field in fits))
         laplace = rows.condition(starts[best], fit, deviations, factors, _COST_TOLERANCE, _MAX_STEPS)
         points = laplace.points
         (weights,), (log_evidence,) = normalise_log_weights((laplace.log_evidence + _LOG_FACTOR_PRIOR)[None])

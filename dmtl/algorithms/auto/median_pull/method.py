@@ -21,8 +21,8 @@ from dmtl.algorithms.auto.median_pull.vote import Voters, count_minority, find_c
 from dmtl.algorithms.coupled._bounded_pull import CLEAR_RISE, choose_pull_share, drop_harmful_neighbours
 from dmtl.algorithms.local_steps.steps import EPSILON, Moments, Training, check_training, run_adam
 from dmtl.core._decision import Decision, MethodFacts
+from dmtl.core.arrays import stack_rows
 from dmtl.core.checks import check_share
-from dmtl.core.device.array import stack_rows
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, evaluate_schedule
 from dmtl.core.task import Smooth

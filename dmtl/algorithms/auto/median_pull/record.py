@@ -24,7 +24,7 @@ import numpy as np
 from dmtl.algorithms.auto.median_pull.probe import LEAK, Probe, gather_relatedness
 from dmtl.algorithms.auto.median_pull.pull_checks import HISTORY_DECAY
 from dmtl.algorithms.auto.median_pull.vote import Voters, compute_vote
-from dmtl.core.device.array import stack_rows
+from dmtl.core.arrays import stack_rows
 from dmtl.core.task import Weighted
 from dmtl.core.types import Mask, Mat, Vec
 

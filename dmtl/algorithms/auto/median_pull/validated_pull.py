@@ -45,7 +45,7 @@ from dmtl.algorithms.auto.median_pull.probe import Probe, split_into_blocks
 from dmtl.algorithms.auto.median_pull.record import NEGLIGIBLE_SHARE, Obstacle, Record, assess_models
 from dmtl.algorithms.local_steps.steps import Moments
 from dmtl.algorithms.wrappers.personal import Cut, Shared, select_parameters
-from dmtl.core.device.array import make_zeros
+from dmtl.core.arrays import make_zeros
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.schedules import evaluate_schedule
 from dmtl.core.task import Weighted

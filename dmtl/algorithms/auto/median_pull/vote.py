@@ -14,7 +14,8 @@ from typing import NamedTuple, cast
 import numpy as np
 
 from dmtl.core._sorting_networks import build_program
-from dmtl.core.device.array import OnDevice, make_zeros
+from dmtl.core.arrays import make_zeros
+from dmtl.core.device.array import OnDevice
 from dmtl.core.device.passes import order_columns
 from dmtl.core.types import Mask, Mat, Vec
 
