@@ -14,7 +14,7 @@ from tests.support.commands import dmtl
 RUN = ["run", "--topology", "complete", "--ranks", "8", "--byzantine", "2"]
 DATA = ("synthetic:rows=30,features=3,clusters=1,spread=0.05", "synthetic:rows=30,features=3")
 """Similar tasks and different ones: a method that pulls too hard on one kind may gain there from being disturbed."""
-HONEST = "sleeper:t0=10000"
+HONEST = "sleeper:t0=1000000000"
 
 
 def claims_a_defence(name):

@@ -133,7 +133,8 @@ def study(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
     if not done["rows"]:
         return Happened(3 if done["why"].startswith("diverged") else 2)
     losses = {row["rank"]: row["loss"] for row in done["rows"]}
-    return Happened(0, losses, {}, done["rows"][0]["rounds"], tuple(sorted(done["warnings"])))
+    rounds = done["rows"][0]["rounds"] + done["rows"][0].get("tuning_rounds", 0)
+    return Happened(0, losses, {}, rounds, tuple(sorted(done["warnings"])))
 
 
 def _called(call: Any) -> tuple[Any, int, tuple[str, ...]]:
