@@ -96,7 +96,7 @@ def test_only_a_prior_that_predicts_held_out_rows_keeps_its_share_of_the_move():
     truth = np.append(0.3 * np.diff(np.random.default_rng(0).normal(size=(2, 60)), axis=0), 0)
     deviations = np.full(61, 0.01)
     no_directions = np.zeros((0, 61))
-    validate = partial(hedging.cross_validate_prior, task, hedging.find_baseline_loss(task))
+    validate = partial(hedging.cross_validate_prior, task, hedging.find_baseline_loss(task), lead=0.0)
     assert validate(truth, deviations, no_directions, truth) > 0.9
     assert validate(0 * truth, deviations, -truth[None], truth) > 0.9
     assert validate(0 * truth, deviations, no_directions, truth) < 0.1
