@@ -31,6 +31,12 @@ def test_an_attribute_gives_the_weights_that_its_column_gives(file, name, tmp_pa
 
 
 @pytest.mark.parametrize("file", WRITERS)
+@pytest.mark.parametrize("name", ["weight_limit_kg", "signal_strength"])
+def test_an_attribute_whose_name_only_contains_such_a_word_is_no_weight(file, name, tmp_path):
+    assert links(tmp_path, file, write(file, **{name: [40000.0, -60.0]})) == {"a-b": 1, "b-c": 1}
+
+
+@pytest.mark.parametrize("file", WRITERS)
 def test_other_attributes_are_no_weights(file, tmp_path):
     assert links(tmp_path, file, write(file, value=[0, 0], Weight=[2, 3])) == {"a-b": 2, "b-c": 3}
     assert links(tmp_path, file, write(file, value=["road", "rail"], km=[2, 3])) == {"a-b": 1, "b-c": 1}

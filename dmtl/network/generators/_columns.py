@@ -21,9 +21,10 @@ _INDEX_COLUMN = re.compile(r"|unnamed0|index|idx|no|nr|row|edge|link|key")
 _NON_WEIGHT_COLUMN = re.compile(
     r"|key|index|type|label|name|year|date|day|time(stamp)?|colou?r|group|class|kind|edge|link"
 )
-_WEIGHT_WORD = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt")
-_WEIGHT_COLUMN = re.compile(rf"{_WEIGHT_WORD.pattern}|[vx]?\d*|unnamed\d+")
+_WEIGHT_COLUMN = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt|[vx]?\d*|unnamed\d+")
 """The names of a third column that holds weights, including the defaults that programs give to unnamed columns."""
+_WEIGHT_ATTRIBUTE = re.compile(r"(edge|link)?(weights?|strength|coupling|similarity|affinity|value|wt?)")
+"""Only a whole name counts, since a link may have many attributes, such as ``weight_limit_kg``."""
 
 
 class Table(NamedTuple):
@@ -41,9 +42,8 @@ def simplify_heading(name: str) -> str:
 
 
 def is_weight_name(name: str) -> bool:
-    """Return whether a column or an attribute of this name holds the weights of links."""
-    word = simplify_heading(name[:100])
-    return word in _WEIGHTS or bool(_WEIGHT_WORD.fullmatch(word))
+    """Return whether an attribute of this name holds the weights of links."""
+    return bool(_WEIGHT_ATTRIBUTE.fullmatch(simplify_heading(name[:100])))
 
 
 def choose_weight_name(names: Iterable[str]) -> str | None:
