@@ -64,6 +64,46 @@ def test_sites_that_only_number_their_patients_alike_share_no_rows(tmp_path):
     assert plan(parse_config({"data": f"{tmp_path / 'sites.csv'},group=person"})).config.shared_rows is None
 
 
+def write_days(path, subjects, add_columns, kept_share=1.0):
+    """Write six days of each subject in six tasks. ``add_columns`` maps subjects and days to further features."""
+    rng = np.random.default_rng(0)
+    task, group, day = np.indices((6, subjects, 6)).reshape(3, -1)
+    table = pd.DataFrame({"task": task, "group": group, "day": day, **add_columns(group, day)})
+    table.assign(y=day + rng.normal(size=len(day)))[rng.random(len(day)) < kept_share].to_csv(path, index=False)
+    return str(path)
+
+
+TRAITS = np.random.default_rng(1).normal(size=PEOPLE).round(2)
+
+
+@pytest.mark.parametrize(
+    ("subjects", "add_columns", "kept_share", "expected"),
+    [
+        (8, lambda group, day: {}, 1.0, None),
+        (100, lambda group, day: {}, 0.85, None),
+        (8, lambda group, day: {"arm": group // 4}, 1.0, None),
+        (60, lambda group, day: {"arm": group % 3}, 1.0, None),
+        (8, lambda group, day: {"age": TRAITS[group]}, 1.0, "together"),
+        (100, lambda group, day: {"age": TRAITS[group]}, 0.85, "together"),
+        (60, lambda group, day: {"male": 1 * (TRAITS[group] > 0)}, 1.0, "together"),
+        (8, lambda group, day: {"dose": TRAITS[group] * day}, 1.0, "together"),
+    ],
+)
+def test_equal_features_show_the_same_people_only_if_they_tell_them_apart(
+    tmp_path, subjects, add_columns, kept_share, expected
+):
+    path = write_days(tmp_path / "days.csv", subjects, add_columns, kept_share)
+    assert plan(parse_config({"data": path})).config.shared_rows == expected
+
+
+def test_a_job_and_a_stored_run_take_sites_with_one_design_for_separate_people(tmp_path):
+    settings = {"data": write_days(tmp_path / "days.csv", 8, lambda group, day: {}), "topology": "complete"}
+    job_plan = together(parse_config(settings), 6)[1][0]
+    assert job_plan.config.shared_rows is None
+    np.testing.assert_array_equal(job_plan.dataset(1).test_y, plan(parse_config(settings)).dataset(1).test_y)
+    assert plan(parse_config({**settings, "shared_rows": "apart"})).config.shared_rows is None
+
+
 def test_mpi_processes_find_the_same_people_and_get_the_summary_of_one_process(shared_job, tmp_path):
     write_measures(tmp_path / "long.csv", 0.8)
     options = ("--target", "y", "--task", "measure", "--folds", "2", "--out", str(tmp_path / "model"))
