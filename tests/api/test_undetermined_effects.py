@@ -33,3 +33,14 @@ def test_the_summary_counts_the_rows_behind_an_effect_only_if_some_were_removed(
     assert any("so 'dialysis' rests on 7 rows at 2 of 6 sites." in note for note in summary.notes)
     for summary in (fit_exposed_rows(tmp_path, outcomes[:2]), fit_exposed_rows(tmp_path, outcomes, min_count=1)):
         assert not any("rests on" in note for note in summary.notes)
+
+
+def test_only_collinear_columns_lack_effects_and_dropping_one_gives_them_back():
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame({"site": np.arange(300) % 6, "age": rng.normal(size=300), "male": rng.integers(2, size=300)})
+    table = table.assign(female=1 - table.male, y=table.age + table.male + 0.5 * rng.normal(size=300))
+    model = dmtl.fit(table, "y", task="site", folds=0)
+    assert [*model.effects.estimate.dropna().index] == [*model.task_effects.dropna(axis=1)] == ["age"]
+    assert (model.models.male - model.models.female).to_numpy() == pytest.approx(1, abs=0.25)
+    model = dmtl.fit(table, "y", task="site", folds=0, drop="female")
+    assert model.task_effects.male.to_numpy() == pytest.approx(1, abs=0.25)
