@@ -118,7 +118,8 @@ SENT_BEFORE_ROUND_0 = (
     ),
     Item(
         "summaries of groups",
-        "For each feature that is not rare, two digits that say how far it is constant within groups.",
+        "For the level and each feature that is not rare, two digits that say how far groups lower its "
+        "information, and two by which the summary allows for that.",
         True,
         ("design effects",),
     ),

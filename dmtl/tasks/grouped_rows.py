@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 
 from dmtl.data.pool import Dataset, RowValues
-from dmtl.data.sparse import is_costly_as_array, to_dense
+from dmtl.data.sparse import is_costly_as_array, is_sparse, to_csr, to_dense
 from dmtl.stats.design_effect import Discount, discount_groups
 
 
@@ -35,13 +35,18 @@ def find_discount(data: Dataset, has_counts: bool) -> Discount | None:
 
 
 def discount_training_rows(data: Dataset, has_counts: bool) -> Dataset:
-    """Return the data with discounted weights and targets, or the same data if its rows pass for independent."""
+    """Return the data with discounted weights and rows, or the same data if its rows pass for independent."""
     if (discount := find_discount(data, has_counts)) is None:
         return data
     weights = data.weights or RowValues(*(np.ones_like(y) for y in (data.y, data.held_y, data.test_y)))
-    y, train_weights = data.y.astype(np.float64), weights.train.astype(np.float64)
-    y[weights.train > 0] += discount.noise
-    train_weights[weights.train > 0] *= discount.factors
+    is_used = weights.train > 0
+    if discount.rows:
+        x = to_dense(data.x, "group").astype(np.result_type(data.x.dtype, np.float32))
+        y = data.y.astype(np.float64)
+        x[is_used], y[is_used] = discount.rows
+        data = replace(data, x=to_csr(x) if is_sparse(data.x) else x, y=y)
+    train_weights = weights.train.astype(np.float64)
+    train_weights[is_used] *= discount.factors
     # Held-out rows join the training rows in the baseline, so they must not count for more.
     weights = weights._replace(train=train_weights, held=weights.held * discount.factors.mean())
-    return replace(data, y=y, weights=weights)
+    return replace(data, weights=weights)

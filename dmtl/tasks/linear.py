@@ -166,9 +166,8 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         offsets = np.zeros(len(y)) if train.offsets is None else train.offsets
         x = (train.x if keeps_sparse else to_dense(train.x, "a mixed model")).astype(np.float64, copy=False)
         y, weights, offsets = (np.asarray(column, np.float64) for column in (y, weights, offsets))
-        return Observations(
-            family, x, y, weights, offsets, repeats=self.parts.repeats, deviations=self.parts.deviations
-        )
+        rows = Observations(family, x, y, weights, offsets, repeats=self.parts.repeats)
+        return rows._replace(deviations=self.parts.deviations, observed_x=self.parts.observed_x)
 
     def _include_held_out_rows(self) -> Self:
         """Return the task with its held-out rows among the training rows."""

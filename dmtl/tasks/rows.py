@@ -121,6 +121,8 @@ class Parts(NamedTuple):
     """The number of training rows per distinct observation of the target; see ``count_repeats``."""
     deviations: Vec | None = None
     """(p,) The divisors of the features; see ``Dataset``."""
+    observed_x: Mat | None = None
+    """The training features as they were measured, if the discount of groups has changed them."""
 
 
 class Rescalable(TaskSettings):
@@ -544,7 +546,9 @@ def prepare_parts(
 
     if (discounted := discount_training_rows(data, has_counts=takes_exposure)) is data:
         return parts
-    train = train._replace(y=encode(discounted.y).astype(dtype))
+    if discounted.x is not data.x:
+        train = make_part(discounted.x, discounted.y)
+        parts = parts._replace(observed_x=parts.train.x)
     return _attach_row_values(task, Parts(train, held_out, test, data.half, *parts[4:]), discounted)
 
 

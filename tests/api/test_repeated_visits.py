@@ -87,15 +87,14 @@ def test_sums_single_out_no_patient_by_the_number_of_visits_under_a_minimum_coun
 
 
 @pytest.mark.parametrize(("sites", "options"), [(1, {}), (4, {"random": "1", "robust": False})])
-def test_effects_of_patients_and_of_visits_each_have_the_error_of_clustering_by_patient(tmp_path, sites, options):
+def test_effects_of_patients_and_of_visits_each_have_the_error_of_generalised_least_squares(tmp_path, sites, options):
     rng, patient = np.random.default_rng(0), np.arange(200).repeat(6)
     table = pd.DataFrame(rng.normal(size=(1200, 4))).add_prefix("x").assign(arm=rng.integers(2, size=200)[patient])
     y = table.x0 + rng.normal(size=200)[patient] + 0.6 * rng.normal(size=1200)
     table.assign(y=y, site=patient % sites, patient=patient).to_csv(tmp_path / "visits.csv", index=False)
     model = dmtl.fit(f"{tmp_path / 'visits.csv'},group=patient", "y", task="site", folds=0, **options)
     x = table.assign(one=1.0).to_numpy()
-    influences = np.linalg.pinv(x) * (y - x @ np.linalg.lstsq(x, y)[0]).to_numpy()
-    expected = np.linalg.norm(influences.reshape(6, 200, 6).sum(axis=2), axis=1)
+    expected = np.sqrt(np.diagonal(np.linalg.inv(x.T @ np.kron(np.eye(200), np.linalg.inv(1 + 0.36 * np.eye(6))) @ x)))
     assert model.effects.se[1:].to_numpy() == pytest.approx(expected[:5], rel=0.15)
 
 

@@ -48,7 +48,7 @@ from dmtl.planner.checked_run import Plan, apply_decisions, gather_facts, get_da
 from dmtl.planner.common.stored_inference import describe_coding
 from dmtl.planner.defence.false_models import compute_false_shifts
 from dmtl.planner.draft import Draft
-from dmtl.planner.methods.column_effects import gather_variance_ratios
+from dmtl.planner.methods.column_effects import add_design_effects
 from dmtl.planner.methods.effect_rows import describe_removed_rows
 from dmtl.planner.methods.row_subsets import fit_pooled_models, make_subsets
 from dmtl.planner.methods.shared_errors import estimate_error_correlation
@@ -238,8 +238,8 @@ def _add_gossip(
         error_correlation=estimate_error_correlation(plan, design) if config.shared_rows else 0.0,
     )
     has_effects = design.coding and design.coding.means and not sample_size  # Nobody reads those of a twin.
-    if has_effects and get_datasets(plan).can_discount_groups:
-        design = design._replace(variance_ratios=gather_variance_ratios(plan, design))
+    if (has_effects or design.has_noise) and get_datasets(plan).can_discount_groups:
+        design = add_design_effects(plan, design, bool(has_effects))
     if selection.count >= FEWEST_SAMPLED:
         # This is two standard deviations of the share that a fifth of all ranks has in the sample.
         design = design._replace(excused_share=2 * sqrt(0.2 * 0.8 * (1 - design.sampled_share) / selection.count))

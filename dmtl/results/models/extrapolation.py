@@ -34,7 +34,7 @@ def record_training_moments(model: Model, task: Task) -> Model:
         return model
     if is_sparse(rows.x):  # Nearly every new row has a value in a column that is empty in training.
         return model
-    means, variances = (values[: model.facts.columns] for values in compute_moments(rows.x))
+    means, variances = (values[: model.facts.columns] for values in compute_moments(rows.get_observed_x()))
     # Exact moments would disclose the values of a tiny task, so both are rounded to whole units of the run's scale.
     means = means.round()
     deviations = model.deviation * np.sqrt(np.maximum(variances, 1.0)).round()

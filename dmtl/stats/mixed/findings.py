@@ -92,17 +92,18 @@ class Findings:
     def correct_for_groups(self, effect_matrix: Mat) -> Vec:
         """Return the factors (m,) of the variances of some combinations (m, d) of a model's parameters.
 
-        Rows in groups are discounted by the mean design effect of the columns. That is too little for a column that is
-        constant in a group, and too much for one that varies in it. The scatter of the tasks shows the truth, both in
-        the sandwich and in the variance of a slope that may differ between them. The rest is corrected here.
+        Classes and counts in groups are discounted by one design effect. That is too little for the level and for a
+        column that is constant in a group, and too much for one that varies in it. The scatter of the tasks shows the
+        truth, both in the sandwich and in the variance of a parameter that may differ between them. The rest is
+        corrected here.
         """
         fit = self.fit
         design = fit.design
         if not design.variance_ratios:
             return np.ones(len(effect_matrix))
-        ratios = np.ones(design.parameters)
-        ratios[design.is_slope] = np.repeat(design.variance_ratios, design.scores)
-        ratios[fit.scales.varying] = 1.0
+        ratios = np.repeat(design.variance_ratios[: design.features], design.scores)
+        if len(fit.used) > 1:
+            ratios[fit.scales.varying] = 1.0
         errors = self.regression.measure(effect_matrix @ fit.to_model)
         scaled_errors = self.regression.measure(effect_matrix * np.sqrt(ratios) @ fit.to_model)
         factors: Vec = scaled_errors.model_variances / errors.model_variances

@@ -97,6 +97,8 @@ def describe_columns(tasks: Tasks, design: Design, unit: float = 1.0) -> Columns
     second_moments = squares[:, :-1] / information[:, None]
     variances = second_moments - means**2
     variances = np.where(variances > 1e-9 * np.maximum(second_moments, 1e-3 * unit), variances, 0.0)
+    if tasks.stretches is not None:
+        variances /= tasks.stretches
     if design.has_rare_outcomes:  # A summary without events shows no variances, so it gets the typical ones.
         peers = find_peers(tasks, design)
         variances[tasks.ranks <= design.scores] = 1.0 if isinstance(peers, slice) else np.median(variances[peers], 0)

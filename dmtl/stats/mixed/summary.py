@@ -64,7 +64,9 @@ class Design(NamedTuple):
     error_correlation: float = 0.0
     """The mean correlation between the errors of two tasks, if the tasks measure the same people."""
     variance_ratios: tuple[float, ...] = ()
-    """For each slope, its variance over that which rows in groups claim after their discount; empty without groups."""
+    """For each slope and then the level, its variance over that which rows in groups claim after their discount."""
+    stretches: tuple[tuple[float, ...], ...] = ()
+    """For each rank, the factors by which the discount of groups has changed the variances of its columns."""
     hides_rows: bool = False
     """Whether the rows must not follow from the summaries of classes and counts at several models."""
     has_rare_outcomes: bool = False
@@ -115,6 +117,8 @@ class PseudoRows(NamedTuple):
     rows: int
     """The number of real rows."""
     dispersion_sums: Vec = np.zeros(0)
+    stretches: tuple[float, ...] = ()
+    """The task's entry of ``Design.stretches``, if there is one."""
 
 
 class Tasks(NamedTuple):
@@ -130,6 +134,8 @@ class Tasks(NamedTuple):
     """(n,) The number of real rows of each task."""
     ranks: NDArray[np.int64]
     """(n,) The number of pseudo-rows of each task without the padding."""
+    stretches: Mat | None = None
+    """(n, p) The variances of the columns in the pseudo-rows over those in the real rows, or None if they are equal."""
 
     def select(self, is_selected: Mask) -> Tasks:
         """Return the tasks that a boolean mask (n,) selects. If these are all tasks, nothing is copied."""
@@ -141,6 +147,7 @@ class Tasks(NamedTuple):
             self.residuals[is_selected],
             self.rows[is_selected],
             self.ranks[is_selected],
+            None if self.stretches is None else self.stretches[is_selected],
         )
 
 
@@ -228,7 +235,8 @@ def stack_tasks(tasks: Sequence[PseudoRows]) -> Tasks:
         x[index, : len(task.y)] = task.x
         y[index, : len(task.y)] = task.y
     residuals = np.array([task.residual for task in tasks])
-    return Tasks(x, y, residuals, np.array([task.rows for task in tasks], np.float64), ranks)
+    stretches = np.array([task.stretches for task in tasks]) if tasks[0].stretches else None
+    return Tasks(x, y, residuals, np.array([task.rows for task in tasks], np.float64), ranks, stretches)
 
 
 def summarise_least_squares(rows: Observations) -> Summary:

@@ -15,7 +15,7 @@ import numpy as np
 from dmtl.algorithms._relay.schedule import count_passes
 from dmtl.algorithms.auto.mixed_model.records import Record
 from dmtl.core._inference import Caution, Flag, Inference
-from dmtl.core.arrays import Mat, group_by
+from dmtl.core.arrays import Mat, Vec, group_by
 from dmtl.stats.mixed.effect_table import tabulate_effects
 from dmtl.stats.mixed.findings import Findings
 from dmtl.stats.mixed.fit import Fit, Prior, fit_population
@@ -48,6 +48,9 @@ class Conclusions:
         self._expected = max(len(wanted_ranks) - len(withheld_ranks), 1)
         self._index = {rank: index for index, rank in enumerate(self._chosen)}
         summaries = [record.pseudo_rows for record in self._chosen.values() if record.pseudo_rows]
+        if design.stretches:
+            pairs = zip(self._chosen, summaries, strict=True)
+            summaries = [rows._replace(stretches=design.stretches[rank]) for rank, rows in pairs]
         self.fit: Fit | None = None
         """The fit, or None if no summary is valid or if a Byzantine majority has made the arithmetic break down."""
         with suppress(np.linalg.LinAlgError):
@@ -116,8 +119,19 @@ class Conclusions:
         if rank in self._index and not self._design.is_classical:
             dof += float(self._residual_dof[self._index[rank]])
         noise = own.noise * (1 + self.fit.dispersion)
-        covariance = self._expand_covariance(own.covariance + self._shared_covariance)
+        covariance = own.covariance * np.outer(self._group_factors, self._group_factors)
+        covariance = self._expand_covariance(covariance + self._shared_covariance)
         return shared_report._replace(own_covariance=covariance, own_noise=noise, own_freedom=dof)
+
+    @cached_property
+    def _group_factors(self) -> Vec:
+        """(d,) The factors of a task's standard errors for what the discount of groups has left, as in its level.
+
+        None is below 1, since a part of a posterior's precision comes from its prior.
+        """
+        design = self._design
+        ratios = design.variance_ratios[: design.features] or np.ones(design.features)
+        return np.sqrt(np.maximum(ratios, 1.0)).repeat(design.scores)
 
     @cached_property
     def _shared_covariance(self) -> Mat | float:
