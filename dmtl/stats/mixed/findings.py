@@ -102,8 +102,7 @@ class Findings:
         if not design.variance_ratios:
             return np.ones(len(effect_matrix))
         ratios = np.repeat(design.variance_ratios[: design.features], design.scores)
-        if len(fit.used) > 1:
-            ratios[fit.scales.varying] = 1.0
+        ratios[fit.scales.varying] = 1.0
         errors = self.regression.measure(effect_matrix @ fit.to_model)
         scaled_errors = self.regression.measure(effect_matrix * np.sqrt(ratios) @ fit.to_model)
         factors: Vec = scaled_errors.model_variances / errors.model_variances
