@@ -356,17 +356,21 @@ class MpiBackend(Connected):
     def _schedule_departure(self) -> None:
         """Schedule a notice of failure, so that the others go on without this rank, which has failed inside a round."""
         from dmtl.mpi.notices import Notice, Status
-        from dmtl.mpi.shutdown import wait_for_finish
 
         notices = self.notices
         notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.start_round)
         if notices.own_notice.status < Status.FINISHED:
-            # Without fault tolerance MPI_Finalize waits for the others; with it they may not have the notice yet.
-            ranks = self._neighbours if is_fault_tolerant() else ()
             departure.schedule_notice(
-                lambda: notices.publish_notice(notice, notices.other_ranks),
-                lambda: wait_for_finish(notices, ranks, self.plan.config.patience, self.exchange),
+                lambda: notices.publish_notice(notice, notices.other_ranks), self._wait_after_departure
             )
+
+    def _wait_after_departure(self) -> None:
+        """Wait at the exit of a process that has left the run, until its neighbours no longer need it."""
+        from dmtl.mpi.shutdown import wait_for_finish
+
+        # Without fault tolerance MPI_Finalize waits for the others; with it they may not have the notice yet.
+        ranks = self._neighbours if is_fault_tolerant() else ()
+        wait_for_finish(self.notices, ranks, self.plan.config.patience, self.exchange)
 
     def exit(self, code: int) -> None:
         """Finalise MPI with all ranks, or exit at once if MPI_Finalize would wait for ranks that have gone."""

@@ -70,19 +70,31 @@ class LoopBackend(MpiBackend):
         from dmtl.mpi.notices import Notice, Status
 
         def wait_for_others() -> None:
-            notices = self.notices
-            notices.publish_notice(Notice(Status.FAILED), notices.other_ranks)
-            notices.wait(  # A process that has ended counts as dead.
-                notices.other_ranks,
-                lambda rank: notices.peer_notices[rank].status == Status.FAILED,
-                longest=self.plan.config.patience or inf,
-            )
+            self.notices.publish_notice(Notice(Status.FAILED), self.notices.other_ranks)
+            self._wait_for_scripts()
 
         if is_fault_tolerant():  # Otherwise MPI_Finalize waits.
             atexit.register(wait_for_others)
         # Python's exit handlers cannot set the code. That of C runs after files are closed and MPI is finalised.
         libc = ctypes.CDLL(None)
         libc["__cxa_atexit"](libc._exit, ctypes.c_void_p(code), None)
+
+    def _wait_after_departure(self) -> None:
+        """Wait for the neighbours, and then for all scripts, which may save their models after their loops."""
+        super()._wait_after_departure()
+        if is_fault_tolerant():
+            self._wait_for_scripts()
+
+    def _wait_for_scripts(self) -> None:
+        """Wait until the other processes have ended or failed too, since an exit code above 0 would kill one."""
+        from dmtl.mpi.notices import Status
+
+        notices = self.notices
+        notices.wait(  # A process that has ended counts as dead.
+            notices.other_ranks,
+            lambda rank: notices.peer_notices[rank].status == Status.FAILED,
+            longest=self.plan.config.patience or inf,
+        )
 
     def _build_current_states(self) -> States:
         """Return the initial state with its round set to that of the wire, as a list of one state."""

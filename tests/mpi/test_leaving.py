@@ -26,6 +26,7 @@ except KeyError:
     while len([name for name in os.listdir(os.path.dirname(out)) if name.startswith("done")]) < 2:
         time.sleep(0.05)  # the script goes on, for as long as the others need
 else:
+    time.sleep(1)  # while it saves its model
     open(f"{os.path.dirname(out)}/done-{peer.rank}", "w").close()
 """
 FROZEN = """
