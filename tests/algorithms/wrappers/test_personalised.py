@@ -17,7 +17,7 @@ from dmtl.algorithms.wrappers._personalised.own_rows import RATIOS, OwnRows
 from dmtl.data import Dataset
 from dmtl.results.verdict.advice import advise_if_worse_than_alone
 from dmtl.runtime.runner import Runner
-from dmtl.stats.linear.spectrum import CentredRows
+from dmtl.stats.linear.task_posterior import TaskPosterior
 from dmtl.stats.linear.task_posterior import make_task_posterior
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands
@@ -93,8 +93,8 @@ def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypat
         x = rng.normal(factors @ loadings) / 4
         y = rng.gumbel(2 * factors @ slopes).argmax(axis=1)
         tasks.append(Softmax().build(Dataset(x[:25], y[:25], x[:0], y[:0], x[25:], y[25:], classes=3)))
-    counted = Mock(wraps=CentredRows.decompose)
-    monkeypatch.setattr(CentredRows, "decompose", lambda *arguments: counted(*arguments))
+    counted = Mock(wraps=TaskPosterior.spectrum.func)  # The folds of the baseline have rows and scales of their own.
+    monkeypatch.setattr(TaskPosterior.spectrum, "func", counted)
     result = dmtl.simulate("complete", tasks, "diffusion", rounds=10, screen="auto", byzantine={5: "sign-flip"})
     assert compare_with_alone(tasks, result.models, range(5)) < 0.9
     assert counted.call_count == 5
