@@ -17,8 +17,7 @@ from dmtl.algorithms.wrappers._personalised.own_rows import RATIOS, OwnRows
 from dmtl.data import Dataset
 from dmtl.results.verdict.advice import advise_if_worse_than_alone
 from dmtl.runtime.runner import Runner
-from dmtl.stats.linear.task_posterior import TaskPosterior
-from dmtl.stats.linear.task_posterior import make_task_posterior
+from dmtl.stats.linear.task_posterior import TaskPosterior, make_task_posterior
 from dmtl.tasks import LeastSquares, Logistic, Poisson, Softmax
 from tests.support import commands
 from tests.support.node_batches import compare
