@@ -193,8 +193,8 @@ class Dataset:
     """Whether the user has stated the ``split_groups``; see ``Pool.has_groups``."""
     discounts_groups: bool = False
     """Whether a linear task discounts the rows of each stated group; see ``stats.design_effect``."""
-    discounts_evenly: bool = False
-    """Whether that discount is the same for all rows, as it must be where no sum may single out a group."""
+    discount_min_count: int = 1
+    """The minimum count for that discount. Above 1 it is the same for all rows, so that no sum singles out a group."""
 
     @property
     def stated_groups(self) -> NDArray[np.int64] | None:

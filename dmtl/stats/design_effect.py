@@ -89,6 +89,8 @@ class _Grouping(NamedTuple):
     """(groups,) The sum of the weights in each group."""
     correlation: float = 0.0
     """The correlation of the errors within a group."""
+    hides_columns: bool = False
+    """Whether every column counts as the level does, whatever its values are."""
 
     @property
     def typical_size(self) -> float:
@@ -117,7 +119,10 @@ class _Grouping(NamedTuple):
 
     def sum_group_squares(self, columns: Mat) -> Vec:
         """Return the sum (k,) of the squared sums of the groups. It is n for a unit column that is constant in them."""
-        squares: Vec = np.square(_sum_groups(columns * self.roots, self.groups)).sum(axis=0)
+        if self.hides_columns:
+            squares: Vec = self.typical_size * np.square(columns).sum(axis=0)
+        else:
+            squares = np.square(_sum_groups(columns * self.roots, self.groups)).sum(axis=0)
         return squares
 
     def compute_variances(self, columns: Mat) -> Vec:
@@ -127,7 +132,13 @@ class _Grouping(NamedTuple):
 
 
 def discount_groups(
-    x: Mat, targets: Mat, weights: Vec, groups: NDArray[np.int64], has_noise: bool, is_even: bool = False
+    x: Mat,
+    targets: Mat,
+    weights: Vec,
+    groups: NDArray[np.int64],
+    has_noise: bool,
+    is_even: bool = False,
+    hides_columns: bool = False,
 ) -> Discount | None:
     """Return the discount of rows ``x`` (m, p) with ``targets`` (m, c), or None if they seem to be independent.
 
@@ -135,7 +146,8 @@ def discount_groups(
 
     With ``is_even`` no sum may single out a group. All rows then get the factor of an average row, no column is free,
     and the information of a column changes only by a power of 2. So the sums of products of the new rows follow from
-    those of the given ones, and from no sum within or between groups.
+    those of the given ones, and from no sum within or between groups. If it also ``hides_columns``, all of them get
+    the design effect of the level, which shows nothing of their values.
     """
     groups = np.unique(groups, return_inverse=True)[1]
     count = float(len(x) if has_noise else max(weights.sum(), len(x)))
@@ -158,7 +170,7 @@ def discount_groups(
     has_group_effects = squares.sizes[-2] * squares.dof[-2] > (count - grouping.typical_size) / 2
     if correlation and has_group_effects and squares.dof[-1] >= 1:
         correlation, variance = _match_moments(squares)
-    grouping = grouping._replace(correlation=correlation)
+    grouping = grouping._replace(correlation=correlation, hides_columns=hides_columns)
     if not correlation or grouping.typical_size <= 1:
         return None
 

@@ -8,6 +8,7 @@ import numpy as np
 
 from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.sparse import is_costly_as_array, is_sparse, to_csr, to_dense
+from dmtl.disclosure.exposure import is_dominated
 from dmtl.stats.design_effect import Discount, discount_groups
 
 
@@ -24,13 +25,18 @@ def find_discount(data: Dataset, has_counts: bool) -> Discount | None:
     else:
         targets = y[:, None]
     is_used = weights > 0
+    groups = np.resize(data.stated_groups, len(y))[is_used]  # Data poisoning may have changed the number of rows.
+    sizes = np.unique(groups, return_counts=True)[1]
+    is_even = data.discount_min_count > 1
     return discount_groups(
         to_dense(data.x, "group")[is_used].astype(np.float64),
         targets[is_used],
         weights[is_used],
-        np.resize(data.stated_groups, len(y))[is_used],  # Data poisoning may have changed the number of rows.
+        groups,
         has_noise=not (data.classes or has_counts),
-        is_even=data.discounts_evenly,
+        is_even=is_even,
+        # A column's design effect is a sum over the pairs of rows within groups, and would show the values of a few.
+        hides_columns=is_even and is_dominated(sizes * (sizes - 1), data.discount_min_count),
     )
 
 

@@ -177,7 +177,7 @@ class Datasets(ScaledRows, HashedRows):
             else:
                 data = poison(data, rng)
         if self.can_discount_groups and (self.uses_evidence or is_alone):
-            data = replace(data, discounts_groups=True, discounts_evenly=self.pool.min_count > 1 and not is_alone)
+            data = replace(data, discounts_groups=True, discount_min_count=1 if is_alone else self.pool.min_count)
         if features:
             from dmtl.data.features import map_features
 
