@@ -87,6 +87,25 @@ def test_half_of_the_sites_may_be_tiny(seed):
     assert train_regressions([60, 60, 60, 3, 3, 3], seed, unit=1.0) < 0.44
 
 
+@pytest.mark.parametrize("seed", [0, 2, 4])
+def test_half_of_the_sites_may_have_one_row(seed):
+    assert train_regressions([60, 60, 60, 1, 1, 1], seed) < 0.44
+
+
+def test_sites_whose_rows_contradict_a_false_half_do_not_follow_it():
+    def train():
+        rng = np.random.default_rng(0)
+        model = np.zeros(10)
+        with dmtl.join() as peer:
+            optimum = 1 + rng.normal(0, 0.02, size=(6, 10))[peer.rank]
+            for _ in range(30):
+                model = peer.average(model + 0.4 * (optimum - model), kind="model")
+        return np.abs(model - 1).max()
+
+    options = {"topology": "complete", "screen": "auto", "byzantine": [3, 4, 5], "attack": "constant:value=10"}
+    assert max(dmtl.spawn(train, ranks=6, **options)[:3]) < 0.1
+
+
 @pytest.mark.parametrize(
     ("attack", "decay"), [("gaussian:sigma=300", 0), ("gaussian:sigma=300", 2), ("constant:value=-100", 0)]
 )
