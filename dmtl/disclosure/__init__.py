@@ -8,6 +8,7 @@ planner apply them.
 * ``exposure`` finds the rows that a sum would single out.
 * ``dominance`` finds those that make up most of a sum, by an extreme number.
 * ``blending`` averages such rows or leaves out their columns, for methods that send models.
+* ``sparse_rows`` averages all rows of a wide sparse table, such as texts, for these methods.
 * ``stream_blocks`` divides a stream into the blocks after which a message may change.
 * ``private_rows`` keeps such rows out of the summaries of the mixed model.
 * ``private_mean`` lets such rows enter a summary of least squares through their mean.

@@ -20,7 +20,7 @@ making them constant, until the rest can be hidden. This always ends: without an
 
 from __future__ import annotations
 
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -33,7 +33,6 @@ from dmtl.disclosure.exposure import (
     find_marked_rows,
     find_rare_cells,
     find_rare_columns,
-    find_rare_words,
     is_dominated,
     mark_deviations,
     number_units,
@@ -109,18 +108,6 @@ def blend_exposed_rows(
             blended_x[rows] = first + (blended_x[rows] - first).mean(axis=0)  # Equal values stay exact.
             cells[rows] = cell
     return BlendedRows(blended_x, cells, is_left_out & (np.ptp(x, axis=0) > 0) if len(x) else is_left_out)
-
-
-def drop_rare_words(x: Any, groups: Groups, min_count: int) -> tuple[Any, Mask]:
-    """Return a sparse ``x`` (m, p) without the entries of the columns (p,) that too few units have, and these columns.
-
-    The coefficients of all words that only one text has move together, which shows these words and that text's target.
-    """
-    is_rare = find_rare_words(x, groups, min_count)
-    kept = x.copy()
-    kept.data[is_rare[kept.indices]] = 0
-    kept.eliminate_zeros()
-    return kept, is_rare
 
 
 def _divide_into_cells(units: NDArray[np.int64], sizes: NDArray[np.int64], min_count: int) -> list[NDArray[np.int64]]:

@@ -30,6 +30,7 @@ from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
+from dmtl.data.sparse import is_sparse
 from dmtl.inputs.advice import advise
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -476,6 +477,7 @@ class Plan:
             dishonest_algorithms,
             self._cache.local_fits,
             tasks.build_true_task if ends_on_true_rows(self) else None,
+            ends_on_true_rows(self) and is_sparse(self.pool.x),
         )
 
     def _add_tuning(self, rank: int, final_method: Algorithm[Any], final_task: Task) -> Algorithm[Any]:

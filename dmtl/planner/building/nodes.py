@@ -83,6 +83,8 @@ class NodeFactory:
     """The models of learning alone, which the personalising last step shares with the baseline."""
     build_true_task: Callable[[int], Task | None] | None = None
     """``RankTasks.build_true_task``, if the run ends with a step on the true rows of sites that blend some."""
+    may_average_rows: bool = False
+    """Whether that step may follow rounds that have seen only the means of several sparse rows."""
     _by_smoothness: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """The method with its default step size, by Lipschitz constant."""
     _with_stopping: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
@@ -181,6 +183,7 @@ class NodeFactory:
             selects_neighbours=self.screen._selects_neighbours and not self.config.equal_screens,
             personalises=bool(self.config.personalise),
             build_true_task=self.build_true_task,
+            may_average_rows=self.may_average_rows,
         )
 
     @cached_property

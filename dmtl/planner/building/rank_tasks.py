@@ -17,12 +17,12 @@ from dmtl.algorithms.common.slopes import resolve_method_strengths
 from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Vec
-from dmtl.data.sparse import is_costly_as_array
 from dmtl.planner.building.builder import Builder
 from dmtl.planner.building.nodes import Constants, compute_lipschitz_constant
 from dmtl.planner.checks.compatibility import check_task
 from dmtl.planner.common.termination import count_steps_to_converge
 from dmtl.planner.preprocessing.datasets import Datasets
+from dmtl.planner.preprocessing.disclosure import allows_last_step
 from dmtl.planner.stages.data import GivenTasks
 from dmtl.settings.config import Config
 from dmtl.settings.specs import describe_as_spec
@@ -75,12 +75,12 @@ class RankTasks:
     def build_true_task(self, rank: int) -> Task | None:
         """Return the task of a rank's true rows, or None if ``get`` has blended none of them.
 
-        The result is also None if sparse rows are too many for an array, which the last step on them needs.
+        The result is also None if the rows are too many for the model of learning alone, which the last step needs.
         """
         if rank not in self.data.summary_notes:
             return None
         data = self.data.prepare_dataset(rank, True)
-        return None if is_costly_as_array(data.x) else self.settings.build(data)
+        return self.settings.build(data) if allows_last_step(data) else None
 
     def is_stochastic(self, task: Task) -> bool:
         """Return whether the task's gradients are taken on mini-batches."""

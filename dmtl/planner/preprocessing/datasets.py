@@ -230,7 +230,7 @@ class Datasets(ScaledRows, HashedRows):
         if self.sends_models or not self._hides_rows:
             return None
         x, blended = self.prepare_dataset(rank).x, self.prepare_dataset(rank, must_blend=True)
-        return blended if (blended.x != x).sum() else None
+        return blended if blended.x.shape != x.shape or (blended.x != x).sum() else None
 
     def first_model(self, rank: int, parameter_count: int) -> Vec:
         """Return a rank's initial model from ``--start-from``; raise ConfigError if it has the wrong size."""

@@ -8,16 +8,17 @@ from functools import cache, cached_property, partial
 from typing import Literal
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core._observations import COUNT_LOSSES, LINEAR_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, make_rng
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.pool import Dataset
+from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.scale import Statistics
 from dmtl.data.sparse import is_costly_as_array, is_sparse, to_csr, to_dense
 from dmtl.data.split import is_training
-from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, name_units
+from dmtl.disclosure.exposure import code_targets, count_all_units, find_rare_columns, find_rare_words, name_units
 from dmtl.disclosure.gate import ROWS_PER_PARAMETER, Gate
 from dmtl.inputs.advice import advise
 from dmtl.inputs.text import quote_names
@@ -26,6 +27,7 @@ from dmtl.planner.common.caches import bind_weakly
 from dmtl.planner.preprocessing.splitting import SplitRows
 
 Gather = Callable[[], Sequence[Sequence[Vec]]]
+Indices = NDArray[np.int64]
 
 
 class DisclosedRows(SplitRows):
@@ -132,7 +134,7 @@ class DisclosedRows(SplitRows):
 
     def _blend_exposed_rows(self, data: Dataset, rank: int, features: Callable[[Mat], Mat] | None) -> Dataset:
         """Return a rank's data, changed so that the linear models of all rounds together single out no row."""
-        from dmtl.disclosure.blending import blend_exposed_rows, drop_rare_words  # Only a minimum count needs these.
+        from dmtl.disclosure.blending import blend_exposed_rows  # Only a minimum count needs that module.
 
         loss = (self.config.task or {}).get("name")
         if loss not in (*LINEAR_LOSSES, "hinge"):
@@ -145,10 +147,7 @@ class DisclosedRows(SplitRows):
             if 2 * data.x.shape[1] <= len(data.y) and not is_costly_as_array(data.x):  # Such rows are a plain table.
                 data = self._blend_exposed_rows(replace(data, x=to_dense(data.x, "blending")), rank, features)
                 return replace(data, x=to_csr(data.x))
-            x, is_left_out = drop_rare_words(data.x, groups, min_count)
-            if self.sends_models and is_left_out.any():
-                self.summary_notes[rank] = self._describe_blending(0, is_left_out, 0)
-            return replace(data, x=x)
+            return self._average_sparse_rows(data, rank, loss in COUNT_LOSSES)
         extremes: Literal["none", "features", "all"] = "features"
         if self.config.stream:  # Its sender skips such rows, and it is scored on the true ones.
             extremes = "none"
@@ -174,6 +173,24 @@ class DisclosedRows(SplitRows):
         if len(y) - (features(x[:1]) if features else x).shape[1] > 2 * (len(cells) - len({*cells})):
             y[is_blended] = (np.bincount(cells, y[is_blended]) / np.bincount(cells))[cells]
         return replace(data, x=x, y=y)
+
+    def _average_sparse_rows(self, data: Dataset, rank: int, has_counts: bool) -> Dataset:
+        """Return the data with one training row for each cell of people; see ``disclosure.sparse_rows``."""
+        from dmtl.disclosure.sparse_rows import average_sparse_rows, stratify_numbers  # Only sparse rows need these.
+
+        min_count = self.pool.min_count
+        rows = np.flatnonzero(data.weights.train > 0) if data.weights else np.arange(len(data.y))
+        groups = None if data.stated_groups is None else data.stated_groups[rows]
+        x = data.x[rows]
+        y = data.y[rows]
+        if self.sends_models:
+            self.summary_notes[rank] = self._describe_blending(len(rows), find_rare_words(x, groups, min_count), 0)
+        strata = y.astype(np.int64) if data.classes else np.zeros(len(y), np.int64)
+        # Cells of similar numbers tell the neighbours more, but give steep slopes that only the last step corrects.
+        if self.uses_evidence and allows_last_step(data) and not (data.classes or has_counts):
+            strata = stratify_numbers(y, groups, min_count)
+        means, cells = average_sparse_rows(x, strata, groups, min_count)
+        return _merge_training_rows(data, rows, cells, means, has_counts)
 
     def _cap_extreme_numbers(self, data: Dataset, has_counts: bool) -> Dataset:
         """Return the data of classes or counts without dominant cells. Their mean with others would flatten a slope."""
@@ -273,3 +290,25 @@ class DisclosedRows(SplitRows):
     def _has_false_scales(self, rank: int) -> bool:
         """Return whether a rank is an attacker that reports extreme statistics in place of those of its rows."""
         return self.is_attacker(rank) and not self.config.truthful_scales
+
+
+def allows_last_step(data: Dataset) -> bool:
+    """Return whether a site can learn from these true rows alone, as its last step on them does."""
+    from dmtl.algorithms._alone import MAX_FEATURES  # Runs without a minimum count need not load it.
+
+    return not is_sparse(data.x) or min(len(data.y) + len(data.held_y), data.x.shape[1]) <= MAX_FEATURES
+
+
+def _merge_training_rows(data: Dataset, rows: Indices, cells: Indices, means: Mat, has_counts: bool) -> Dataset:
+    """Return the data with the ``means`` of the ``cells`` of some training ``rows``, in place of all training rows."""
+    sizes = np.bincount(cells)
+    totals = np.bincount(cells, data.y[rows])
+    y = (totals / sizes).astype(data.y.dtype if data.classes else np.float64)
+    weights = data.weights and data.weights._replace(train=np.bincount(cells, data.weights.train[rows]) / sizes)
+    exposure = data.exposure
+    if has_counts:  # A mean of counts is no count, so a cell has their total over the total of their exposures.
+        y = totals.astype(data.y.dtype)
+        exposure = exposure or RowValues(*(np.ones(len(part)) for part in (data.y, data.held_y, data.test_y)))
+    exposure = exposure and exposure._replace(train=np.bincount(cells, exposure.train[rows]).astype(float))
+    ungrouped = replace(data, half=None, origin=None, groups=None, split_groups=None, has_groups=False)
+    return replace(ungrouped, x=means, y=y, weights=weights, exposure=exposure)
