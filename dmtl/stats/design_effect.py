@@ -62,6 +62,10 @@ class Discount(NamedTuple):
     for a constant column."""
     stretches: Vec
     """(p,) The variance of each column of the discounted rows over that of the given ones."""
+    correlation: float
+    """The correlation of the errors within groups, above 0."""
+    column_correlations: Vec
+    """The correlation within groups of each column that varies, from 0 to 1."""
     rows: tuple[Mat, Vec] | None = None
     """The features (m, p) and targets (m,) that least squares fits in place of the given ones."""
 
@@ -174,6 +178,7 @@ def discount_groups(
     if not correlation or grouping.typical_size <= 1:
         return None
 
+    column_correlations = np.clip((grouping.sum_group_squares(columns) - 1) / (grouping.typical_size - 1), 0.0, 1.0)
     grouped_share = 1.0
     if not has_noise and is_varying.any():
         median_size = np.median(grouping.sum_group_squares(columns))
@@ -185,7 +190,7 @@ def discount_groups(
     stretches = np.ones(len(lengths))
     if not has_noise:
         ratios[:-1][is_varying] = grouping.compute_variances(columns * factors[:, None]) / (factors @ columns**2)
-        return Discount(factors, ratios, stretches)
+        return Discount(factors, ratios, stretches, correlation, column_correlations)
 
     new_weights = weights * factors
     table = _centre(np.hstack((x[:, is_varying], targets)), new_weights) * roots
@@ -194,7 +199,9 @@ def discount_groups(
     changes = new_table / np.sqrt(new_weights)[:, None] - table / roots
     new_x = x.copy()
     new_x[:, is_varying] += changes[:, :-1]
-    return Discount(factors, ratios, stretches, (new_x, targets[:, 0] + changes[:, -1]))
+    return Discount(
+        factors, ratios, stretches, correlation, column_correlations, (new_x, targets[:, 0] + changes[:, -1])
+    )
 
 
 def _whiten_rows(table: Mat, grouping: _Grouping, factors: Vec, variance: float, is_even: bool) -> tuple[Mat, Vec]:

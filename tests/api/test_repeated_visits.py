@@ -96,10 +96,3 @@ def test_effects_of_patients_and_of_visits_each_have_the_error_of_generalised_le
     x = table.assign(one=1.0).to_numpy()
     expected = np.sqrt(np.diagonal(np.linalg.inv(x.T @ np.kron(np.eye(200), np.linalg.inv(1 + 0.36 * np.eye(6))) @ x)))
     assert model.effects.se[1:].to_numpy() == pytest.approx(expected[:5], rel=0.15)
-
-
-@pytest.mark.filterwarnings("ignore:the final models suit only the last rows")
-def test_a_stream_does_not_pass_its_online_error_for_that_of_new_patients(tmp_path):
-    with pytest.warns(UserWarning, match="the online error is not that of new groups"):
-        summary = simulate(draw_visits(0, sites=2), tmp_path / "visits.csv", "group", stream=1).summary()
-    assert summary.online_error.mean() < np.square(summary.test_rmse).mean() / 2

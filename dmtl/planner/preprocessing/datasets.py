@@ -10,7 +10,7 @@ several processes the methods ``agree_on_...`` and ``_gather_...`` are therefore
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import fields, replace
 from typing import Any
 
@@ -25,6 +25,7 @@ from dmtl.data._auto_features import coarsen_report, is_dictionary, make_diction
 from dmtl.data._dictionary import Dictionary, agree_on_marginals, describe_marginals
 from dmtl.data.collective import ROWS
 from dmtl.data.pool import Dataset
+from dmtl.data.sparse import is_costly_as_array
 from dmtl.data.split import cast_dataset, count_repeats, replace_training_rows
 from dmtl.inputs.text import quote_names
 from dmtl.planner.checks.data_warnings import warn_of_large_inputs, warn_of_missing_values, warn_of_scales
@@ -164,6 +165,8 @@ class Datasets(ScaledRows, HashedRows):
             else self._prepare_clean_data(rank)
         )
         features = self.agree_on_dictionary() or self.features
+        if self.thins_groups:
+            data = self._thin_stream(data, rank, features)
         if must_blend or (self.guards_models and not is_alone):
             data = self._blend_exposed_rows(data, rank, features)
         if rank in self.byzantine and (poison := self.byzantine[rank].poison):
@@ -186,8 +189,34 @@ class Datasets(ScaledRows, HashedRows):
 
     @property
     def can_discount_groups(self) -> bool:
-        """Whether a likelihood must allow for stated groups. A stream does not know the later rows of a group."""
+        """Whether a likelihood must allow for stated groups. A stream thins them instead."""
         return self.pool.has_groups and not (self.pool.is_nested or self.config.stream)
+
+    @property
+    def thins_groups(self) -> bool:
+        """Whether a stream leaves out rows of stated groups if they are much alike; see ``thinning``."""
+        return bool(self.config.stream) and self.pool.has_groups
+
+    def _thin_stream(self, data: Dataset, rank: int, features: Callable[[Mat], Mat] | None) -> Dataset:
+        """Return a rank's data with the rows that its stream takes, and keep a note for its site."""
+        from dmtl.data.features import map_features  # Runs without groups need not load these.
+        from dmtl.planner.preprocessing.thinning import (
+            WHOLE_GROUPS_NOTE,
+            describe_thinning,
+            limit_group_size,
+            thin_groups,
+        )
+
+        loss = (self.config.task or {}).get("name")
+        if loss not in (*LINEAR_LOSSES, "hinge") or is_costly_as_array(data.x):
+            self.thinning_notes[rank] = WHOLE_GROUPS_NOTE
+            return data
+        max_size = limit_group_size(map_features(data, features) if features else data, loss in COUNT_LOSSES)
+        if max_size is None:
+            return data
+        thinned_data = thin_groups(data, max_size)
+        self.thinning_notes[rank] = describe_thinning(len(thinned_data.y), len(data.y), max_size)
+        return thinned_data
 
     def _prepare_with_common_test_set(self, rank: int) -> Dataset:
         """Return a rank's unpoisoned data with the test rows of all ranks. Images on one scale are prepared once."""
@@ -212,7 +241,7 @@ class Datasets(ScaledRows, HashedRows):
         A rank is in no group if its rows need special treatment, or if few other ranks have as many rows.
         """
         has_own_steps = self.config.features or self.features or self.config.start_from or self.guards_models
-        if not (has_own_steps or self.can_discount_groups or self.config.test_set == "common"):
+        if not (has_own_steps or self.can_discount_groups or self.thins_groups or self.config.test_set == "common"):
             batchable_ranks = [rank for rank in ranks if not (self._is_poisoned(rank) or self._has_repeats(rank))]
             for group, data in self._make_raw_batches(batchable_ranks):
                 yield group, cast_dataset(self._standardise_data(data, group[0]), self.config.dtype)

@@ -242,6 +242,8 @@ class DisclosedRows(SplitRows):
                     )
             if rank in self.summary_notes:
                 notes.append(f"{self.get_label(rank)!r} {self.summary_notes[rank]}")
+            if rank in self.thinning_notes:
+                notes.append(f"{self.get_label(rank)!r} {self.thinning_notes[rank]}")
             if rank in self.stream_notes:
                 notes.append(f"{self.get_label(rank)!r} {self.stream_notes[rank]}")
             # Blocks belong to 'hedged-stream', whereas they make another method differ from its paper.

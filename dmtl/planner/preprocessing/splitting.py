@@ -69,6 +69,8 @@ class SplitRows:
     """For each rank that keeps rows out of its summaries or blends them, a note for its site."""
     stream_notes: dict[int, str] = field(default_factory=dict)
     """What the site of a rank is told if its stream completes no block."""
+    thinning_notes: dict[int, str] = field(default_factory=dict)
+    """What the site of a rank is told if the rows of a group in its stream may not be independent."""
 
     def __deepcopy__(self, memo: object) -> SplitRows:
         """Let copies of a plan share these rows, whose cached functions refer weakly to this object."""

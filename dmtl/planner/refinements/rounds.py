@@ -88,7 +88,7 @@ def decide_rounds(log: DecisionLog, method: Method, screen: Screen, facts: RunFa
         return _decide_stop(log, method) if tests_convergence else log
     if config.stream:
         rounds = max(1, ceil(facts.data.longest / config.stream))
-        return log.decide("rounds", rounds, _STREAM_REASON)
+        return log.decide("rounds", rounds, _explain_stream_rounds(facts))
     if not config.stop and (fixed_length := _find_fixed_length(config, method, facts, expects_attack)):
         rounds, reason = fixed_length
         if note := _describe_long_warm_up(method, rounds):
@@ -146,7 +146,7 @@ def _agree_on_length(plan: Plan, facts: RunFacts) -> Plan:
         return copy_plan(plan, last_third=config.planning.last_third)
     if config.stream and not log.request.rounds:
         rounds = max(1, ceil(_count_longest_stream(plan, facts) / config.stream))
-        return apply_decisions(plan, log.decide("rounds", rounds, _STREAM_REASON, revises=True))
+        return apply_decisions(plan, log.decide("rounds", rounds, _explain_stream_rounds(facts), revises=True))
     if log.request.rounds or config.stream or config.stop or _get_method_rounds(plan.method):
         return plan
     is_fixed = _is_stop_vote_distrusted(log.request, plan.screen, facts)
@@ -203,6 +203,13 @@ def _list_faults(plan: Plan) -> list[tuple[Kind, str, int]]:
     faults += [(Kind.OTHER, "the split begins", split.first) for split in plan.conditions.splits]
     faults += [(Kind.OTHER, f"rank {rank} joins", round) for rank, round in plan.conditions.joins.items()]
     return faults
+
+
+def _explain_stream_rounds(facts: RunFacts) -> str:
+    """Return the reason for the rounds of a stream, which do not depend on the rows that sites leave out of groups."""
+    if facts.data.pool.has_groups:
+        return "the longest stream would take so long with all rows of its groups."
+    return _STREAM_REASON
 
 
 def _count_longest_stream(plan: Plan, facts: RunFacts) -> int:

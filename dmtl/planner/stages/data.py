@@ -218,11 +218,6 @@ def read_rows(
     components = {"data": data, "partition": partition, "task": task}
     settings = {kind: complete_spec(kind, component, getattr(config, kind)) for kind, component in components.items()}
     warnings = [*assignment.warnings]
-    if config.stream and pool.has_groups:
-        warnings.append(
-            "a stream predicts the later rows of a group after learning its earlier ones, so the online error is not "
-            "that of new groups. For these, read the test error, or run without --stream."
-        )
     if config.test:
         local_ranks = own_ranks if local_rows_only else None
         untested_warnings = _warn_of_untested_ranks(pool, rows, local_ranks, settings["partition"] == NATURAL)
