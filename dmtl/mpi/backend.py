@@ -103,6 +103,7 @@ class MpiBackend(Connected):
         stalls.set_roll_call_comm(self.comm)
         super().__init__(MpiCollective(self.comm), get_local_rank())
         self._owns_job = owns_job
+        self._has_all_processes = self.comm.size == world_comm.size
         self.launcher = f"mpirun -n {self.comm.size} "
         self.stops_alone = False
         """Whether this rank stops while the others go on."""
@@ -434,17 +435,40 @@ class MpiBackend(Connected):
                 return code
             if 0 not in notices.find_unfinished_ranks():  # The first process ends the job after its summary.
                 return 0
-        frozen_processes = wait_for_stragglers(notices, patience, self.exchange)
+        frozen_processes = wait_for_stragglers(notices, notices.other_ranks, patience, self.exchange)
         if not self.first and 0 not in notices.find_unfinished_ranks():
             return 0
         if not frozen_processes:
             return code
         self._has_frozen_processes = True
-        names = join_first_items([*map(self._describe_process, sorted(frozen_processes))], 8)
+        self._end_frozen_processes(frozen_processes)
+        return TransportError.exit_code
+
+    def _wait_for_left_ranks(self) -> None:
+        """Wait at the exit of a user's program for the ranks that have not finished, and end the job if they froze."""
+        from dmtl.mpi.shutdown import limit_exit, wait_for_programs, wait_for_stragglers
+
+        patience = self.plan.config.patience
+        if is_fault_tolerant():
+            if frozen_processes := wait_for_stragglers(self.notices, self._neighbours, patience, self.exchange):
+                self._end_frozen_processes(frozen_processes)
+        elif frozen_processes := wait_for_programs(self.notices, patience, self.exchange):
+            self._report_frozen_processes(frozen_processes)
+            limit_exit(patience)
+
+    def _end_frozen_processes(self, processes: set[int]) -> None:
+        """Warn that a fault-tolerant job ends without these processes, and have the launcher kill them."""
+        from dmtl.mpi.kill import kill_processes
+
+        self._report_frozen_processes(processes)
+        kill_processes(self.comm, processes)
+
+    def _report_frozen_processes(self, processes: set[int]) -> None:
+        names = join_first_items([*map(self._describe_process, sorted(processes))], 8)
         if watchdog.is_first_on_machine("frozen"):
+            patience = self.plan.config.patience
             text = f"the job ends without {names}, from which no answer came for a further {patience:g} s."
             self.run.notify(text, warning=True, urgent=True)
-        return TransportError.exit_code
 
     def leave(self, states: States) -> None:
         """Wait for the ranks that still need this one, and free the MPI resources that can be freed."""
@@ -484,6 +508,8 @@ class MpiBackend(Connected):
                 wait_for_finish(notices, notices.other_ranks - awaited_ranks, self.plan.config.patience, exchange)
             living_neighbours = self._neighbours - notices.find_dead_ranks()
             self._has_left_neighbour = bool(living_neighbours & notices.find_unfinished_ranks())
+            if self._has_left_neighbour and not self._owns_job:
+                departure.schedule_wait(self._wait_for_left_ranks)
             self._report_deaths()
             return False
         if self.plan.config.asynchronous and not lost_neighbours:
@@ -495,6 +521,8 @@ class MpiBackend(Connected):
                 exchange.close()
             notices.close()
             return True
+        if not self._owns_job and self._has_all_processes:  # Processes outside the run may still be at work.
+            departure.schedule_wait(self._wait_for_left_ranks)
         has_failed = any(notice.status == Status.FAILED for notice in notices.peer_notices.values())
         return has_failed or notices.wait_at_barrier(
             FINALIZE_TIMEOUT, exchange.drain

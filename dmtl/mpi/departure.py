@@ -38,6 +38,16 @@ def schedule_notice(tell: Callable[[], object], wait: Callable[[], object] | Non
 
     ``tell`` is called once: after ``DELAY`` seconds if MPI is thread-safe, and at the latest before ``wait``.
     """
+    _pending_notices.append(tell)
+    schedule_wait(wait)
+    if is_thread_safe():
+        timer = Timer(DELAY, send_pending_notices)
+        timer.daemon = True
+        timer.start()
+
+
+def schedule_wait(wait: Callable[[], object] | None) -> None:
+    """Schedule ``wait`` for the exit of the process, after all notices have been sent."""
     pid = os.getpid()
 
     def at_exit() -> None:
@@ -47,13 +57,8 @@ def schedule_notice(tell: Callable[[], object], wait: Callable[[], object] | Non
                 with suppress(DmtlError, RuntimeError):
                     wait()
 
-    _pending_notices.append(tell)
     _exit_hooks.append(at_exit)
     atexit.register(at_exit)
-    if is_thread_safe():
-        timer = Timer(DELAY, send_pending_notices)
-        timer.daemon = True
-        timer.start()
 
 
 def send_pending_notices() -> None:

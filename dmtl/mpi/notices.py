@@ -64,7 +64,7 @@ class Status(IntEnum):
     FAILED = 4
     """The rank has left by an exception, inside a round."""
     ENDS = 5
-    """The first process of a fault-tolerant job has written its summary, and exits."""
+    """The first process of a fault-tolerant job has written its summary, or a user's program has ended."""
     ENDS_WITH_FROZEN_RANKS = 6
     """It exits although some living ranks have not finished, so the others must make the launcher end the job."""
 

@@ -349,14 +349,15 @@ class Connections:
     def check(self) -> None:
         """Mark the messages of lost neighbours as missing, and every 64 rounds check for floods and call ``poll``.
 
-        Call this after each wait.
+        Call this after each wait. A rank that has lost a neighbour polls in every round, since it may never wait again
+        and the others would take its silence for a frozen process.
         """
         # An edge that is given up below is lost from the next round on: this round's message has arrived.
         lost_rows = [row for row, source in enumerate(self._view.sources) if source in self.lost]
         if self.round % CHECK_ROUNDS == 0:
             self._check_floods(read_waiting_clock())
-            if self._poll:
-                self._poll()
+        if self._poll and (self.lost or self.round % CHECK_ROUNDS == 0):
+            self._poll()
         # This comes last, because any call of MPI may still write a part of a message into such a row.
         if lost_rows and self._mailbox.sent.size:
             self._mailbox.forget(lost_rows)

@@ -18,11 +18,14 @@ ranks send each other their status through ``notices``, and every wait has a tim
   processes for ever, unless as many others return an exit code above 0. So all processes stay until the first one has
   written its summary (``wait_for_summary``). They return such a code if it has fallen silent, or if it reports that the
   remaining ranks have been silent for a further patience (``wait_for_stragglers``). If the first process freezes or
-  dies before it has finished, the neighbours of a frozen rank do that.
+  dies before it has finished, the neighbours of a frozen rank do that. Since the frozen ones may be the majority, the
+  launcher is also asked to kill them. In a user's program, a rank answers no notice once it has left the run. So there
+  only the neighbours of a frozen rank wait for it, at the exit of their processes, and then have it killed.
 * *The end without fault tolerance.* The launcher takes a process that ends without MPI_Finalize for a failed one and
   kills the others. So all ranks meet in a barrier, and finalise together (``finish_together``). Only after a loss does
   each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
-  dead rank ends the job anyhow.
+  dead rank ends the job anyhow. A user's program would wait in MPI_Finalize for a frozen rank, so it sets itself an
+  alarm once all other programs have ended (``wait_for_programs``).
 
 *Finalize* holds Python's global interpreter lock when mpi4py calls it. ``finalize`` does not, so a thread can end the
 process where MPI waits for too long. The process must then end in the ordinary way: only then does MPICH disconnect
@@ -193,18 +196,42 @@ def wait_for_finish(
     )
 
 
-def wait_for_stragglers(notices: Notices, patience: float, exchange: Exchange) -> set[int]:
-    """Wait as long as any unfinished rank still answers, and return the living ones that have then not finished.
+def wait_for_stragglers(notices: Notices, ranks: Iterable[int], patience: float, exchange: Exchange) -> set[int]:
+    """Wait as long as any unfinished one of ``ranks`` answers, and return the living ones that have then not finished.
 
     Each gets the whole ``patience`` to answer, even if it was given up, since it may yet write its model.
     """
     notices.is_given_up = lambda rank: False
     return notices.wait(
-        notices.find_unfinished_ranks(),
+        notices.find_unfinished_ranks().intersection(ranks),
         lambda rank: notices.peer_notices[rank].status >= Status.FINISHED,
         patience=patience or inf,
         progress=exchange.drain if exchange.lost else None,
     )
+
+
+def wait_for_programs(notices: Notices, patience: float, exchange: Exchange) -> set[int]:
+    """Wait at the exit of a user's program until all ranks have finished, or return the frozen ones.
+
+    They are returned only once all other programs have come to their exit too, since these may still save their models.
+    """
+
+    def has_ended(rank: int) -> bool:
+        return notices.peer_notices[rank].status >= Status.FAILED
+
+    frozen_ranks = wait_for_stragglers(notices, notices.other_ranks, patience, exchange)
+    other_ranks = notices.other_ranks - frozen_ranks
+    if frozen_ranks:
+        notices.publish_notice(notices.own_notice._replace(status=Status.ENDS), other_ranks)
+    while frozen_ranks and notices.wait(other_ranks, has_ended, longest=2 * GRACE):
+        frozen_ranks &= notices.find_unfinished_ranks()
+    return frozen_ranks
+
+
+def limit_exit(patience: float) -> None:
+    """Have this process killed if its exit takes too long. Python closes its files before MPI_Finalize waits."""
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.setitimer(signal.ITIMER_REAL, max(FINALIZE_TIMEOUT, patience))
 
 
 def wait_for_summary(notices: Notices, limit: float, patience: float, exchange: Exchange) -> bool:

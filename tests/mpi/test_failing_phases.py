@@ -88,12 +88,44 @@ def test_the_job_ends_and_fails(phase, fault, rank, is_tolerant, mpirun, request
     assert printed.count("rank 0 has not ended") == ((phase, fault) == ("summary", "freezes")) or not is_tolerant
 
 
-def test_the_job_ends_if_two_ranks_freeze(mpirun, ulfm, tmp_path):
+def test_the_job_ends_if_most_ranks_freeze(mpirun, ulfm, tmp_path):
     options = ("--algorithm", "diffusion", "--rounds", "8", "--patience", "3", "--out", str(tmp_path))
-    job = mpirun(4, "-c", PROGRAM, "rounds", "freezes", "1+2", *RUN, *options, wait=False, launcher=ulfm)
+    job = mpirun(3, "-c", PROGRAM, "rounds", "freezes", "1+2", *RUN, *options, wait=False, launcher=ulfm)
     printed = job.communicate(timeout=TIMEOUT)[1]
     assert job.returncode, printed
     assert "the job ends without rank 1, rank 2" in printed
+
+
+LOOP = """
+import signal, sys, time
+import numpy as np
+import dmtl
+from dmtl.mpi import shutdown
+
+shutdown.FINALIZE_TIMEOUT = 2
+folder, fault = sys.argv[1:]
+with dmtl.join(patience=3, screen="median", topology="complete", out=f"{folder}/out") as peer:
+    for round in range(20):
+        if peer.rank == 2 and round >= 3:
+            if fault == "freezes":
+                signal.raise_signal(signal.SIGSTOP)
+            time.sleep(5 if round == 3 else 0.6)
+        peer.average(np.ones(5), kind="model")
+if peer.rank == 1:
+    time.sleep(10)
+unclosed_file = open(f"{folder}/saved-{peer.rank}", "w")
+unclosed_file.write("model")
+"""
+
+
+@pytest.mark.parametrize("fault", ["freezes", "lags"])
+@pytest.mark.parametrize("is_tolerant", [True, False])
+def test_a_loop_ends_without_a_frozen_rank_once_all_others_have_saved(fault, is_tolerant, mpirun, request, tmp_path):
+    launcher = {"launcher": request.getfixturevalue("ulfm")} if is_tolerant else {}
+    job = mpirun(3, "-c", LOOP, str(tmp_path), fault, wait=False, **launcher)
+    printed = job.communicate(timeout=TIMEOUT)[1]
+    assert ("the job ends without rank 2" in printed) == (fault == "freezes"), printed
+    assert [file.read_text() for file in tmp_path.glob("saved-*")] == ["model"] * (2 if fault == "freezes" else 3)
 
 
 def test_a_plain_job_that_lost_a_rank_resumes_to_the_undisturbed_models(mpirun, tmp_path):
