@@ -6,6 +6,9 @@ import pytest
 
 from dmtl.planner.common.saved_models import read_models
 from dmtl.planner.plan import plan
+from dmtl.planner.preprocessing.datasets import Datasets
+from dmtl.results.scores.hindsight import compute_hindsight_losses
+from dmtl.results.scores.reader import read_run
 from dmtl.settings.config import parse_config
 from tests.api.test_repeated_visits import PATIENTS, draw_visits, simulate
 from tests.support.commands import dmtl as command
@@ -121,3 +124,15 @@ def test_mpi_ranks_have_the_bits_of_one_process(shared_job, tmp_path):
     shared_job(SITES, *options, f"--out={tmp_path / 'mpi'}")
     assert command(*options, f"--ranks={SITES}", f"--out={tmp_path / 'one'}").code == 0
     assert_equal_models(tmp_path / "mpi", tmp_path / "one")
+
+
+def test_the_regret_of_an_earlier_format_rests_on_all_rows_that_it_streamed(tmp_path, monkeypatch):
+    draw_visits(4, sites=SITES).to_csv(tmp_path / "visits.csv", index=False)
+    data = f"--data={tmp_path}/visits.csv,target=y,task=site,group=patient"
+    with monkeypatch.context() as earlier:
+        earlier.setattr(Datasets, "thins_groups", False)
+        earlier.setattr("dmtl.results.recorder.FORMAT", 21)
+        assert command("run", "-q", data, "--stream=1", "--rounds=12", f"--out={tmp_path}/run").code == 0
+        stored = compute_hindsight_losses(read_run(tmp_path / "run"), {0: 12, 1: 12})
+    assert not stored.unknown
+    assert compute_hindsight_losses(read_run(tmp_path / "run"), {0: 12, 1: 12}) == stored

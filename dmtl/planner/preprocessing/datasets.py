@@ -157,7 +157,9 @@ class Datasets(ScaledRows, HashedRows):
         blocks = [ranks[start : start + self.block_size] for start in ranks[:: self.block_size]]
         return [digest for block in blocks for digest in self._hash_rows(block)]
 
-    def prepare_dataset(self, rank: int, is_alone: bool = False, must_blend: bool = False) -> Dataset:
+    def prepare_dataset(
+        self, rank: int, is_alone: bool = False, must_blend: bool = False, has_whole_groups: bool = False
+    ) -> Dataset:
         """Return a rank's local data as its task sees them. A rank that ``is_alone`` has no rows to hide."""
         data = (
             self._prepare_with_common_test_set(rank)
@@ -165,7 +167,7 @@ class Datasets(ScaledRows, HashedRows):
             else self._prepare_clean_data(rank)
         )
         features = self.agree_on_dictionary() or self.features
-        if self.thins_groups:
+        if self.thins_groups and not has_whole_groups:
             data = self._thin_stream(data, rank, features)
         if must_blend or (self.guards_models and not is_alone):
             data = self._blend_exposed_rows(data, rank, features)

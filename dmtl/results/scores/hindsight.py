@@ -35,6 +35,8 @@ RIDGE = 1e-6
 """The weight of |w|^2 / 2, which keeps the minimiser finite on separable classes."""
 SMOOTHINGS = (1.0, 0.1, 0.01, 0.001)
 """The decreasing widths over which the kink of the hinge loss is smoothed. Each solution warm-starts the next."""
+FIRST_THINNED_FORMAT = 22
+"""The streams of earlier formats took all rows of their groups."""
 MAX_MULTIPLICATIONS = 2e9
 """With more multiplications than this in one Newton step, a report would take minutes."""
 
@@ -97,9 +99,10 @@ def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     planned_task: Any = plan.task
     names = {field.name for field in fields(planned_task)}
     settings = replace(planned_task, **{name: 0 for name in ("l2", "batch") if name in names})
+    has_whole_groups = all(rank.start.get("format", 0) < FIRST_THINNED_FORMAT for rank in run.ranks)
     tasks = []
     for rank, count in rows.items():
-        task = settings.build(plan.dataset(rank))
+        task = settings.build(plan._data.prepare_dataset(rank, has_whole_groups=has_whole_groups))
         if is_sparse(plan.pool.x):
             raise NotImplementedError("the best fixed model is not known for sparse data")
         if not isinstance(task, Linear):
