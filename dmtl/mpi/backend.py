@@ -446,15 +446,19 @@ class MpiBackend(Connected):
 
     def _wait_for_left_ranks(self) -> None:
         """Wait at the exit of a user's program for the ranks that have not finished, and end the job if they froze."""
+        from mpi4py import MPI
+
         from dmtl.mpi.shutdown import limit_exit, wait_for_programs, wait_for_stragglers
 
+        if MPI.Is_finalized():  # The program has done that, and so has waited for all ranks.
+            return
         patience = self.plan.config.patience
         if is_fault_tolerant():
             if frozen_processes := wait_for_stragglers(self.notices, self._neighbours, patience, self.exchange):
                 self._end_frozen_processes(frozen_processes)
         elif frozen_processes := wait_for_programs(self.notices, patience, self.exchange):
             self._report_frozen_processes(frozen_processes)
-            limit_exit(patience)
+            limit_exit()
 
     def _end_frozen_processes(self, processes: set[int]) -> None:
         """Warn that a fault-tolerant job ends without these processes, and have the launcher kill them."""

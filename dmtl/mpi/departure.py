@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from threading import Event, Lock, Timer
 
 from dmtl.core.errors import DmtlError
@@ -59,6 +59,17 @@ def schedule_wait(wait: Callable[[], object] | None) -> None:
 
     _exit_hooks.append(at_exit)
     atexit.register(at_exit)
+
+
+@contextmanager
+def run_new_waits() -> Iterator[None]:
+    """Run the waits that an exit handler schedules in this context. Python calls no handler that is added so late."""
+    earlier_count = len(_exit_hooks)
+    yield
+    while len(_exit_hooks) > earlier_count:
+        hook = _exit_hooks.pop()
+        atexit.unregister(hook)
+        hook()
 
 
 def send_pending_notices() -> None:

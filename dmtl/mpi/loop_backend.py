@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import atexit
 import ctypes
 from contextlib import ExitStack
 from math import inf
 from typing import TYPE_CHECKING, cast
 
 from dmtl.core.types import Exchange
+from dmtl.mpi import departure
 from dmtl.mpi.backend import MpiBackend
 from dmtl.planner.plan import Plan
 from dmtl.runtime.backend import Run, States
@@ -74,7 +74,7 @@ class LoopBackend(MpiBackend):
             self._wait_for_scripts()
 
         if is_fault_tolerant():  # Otherwise MPI_Finalize waits.
-            atexit.register(wait_for_others)
+            departure.schedule_wait(wait_for_others)
         # Python's exit handlers cannot set the code. That of C runs after files are closed and MPI is finalised.
         libc = ctypes.CDLL(None)
         libc["__cxa_atexit"](libc._exit, ctypes.c_void_p(code), None)

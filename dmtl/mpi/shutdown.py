@@ -63,6 +63,8 @@ from dmtl.runtime.signals import SIGNALS
 
 FINALIZE_TIMEOUT = 30.0
 """The seconds that MPI_Finalize may take when all ranks are about to call it."""
+EXIT_TIMEOUT = 300.0
+"""The seconds that the exit handlers of a user's program get before a job with a frozen rank ends."""
 WAIT_FACTOR = 8
 """The longest wait for ranks that still answer, in multiples of the patience."""
 _DEATH_POLLS = 50
@@ -228,10 +230,10 @@ def wait_for_programs(notices: Notices, patience: float, exchange: Exchange) -> 
     return frozen_ranks
 
 
-def limit_exit(patience: float) -> None:
+def limit_exit() -> None:
     """Have this process killed if its exit takes too long. Python closes its files before MPI_Finalize waits."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.setitimer(signal.ITIMER_REAL, max(FINALIZE_TIMEOUT, patience))
+    signal.setitimer(signal.ITIMER_REAL, EXIT_TIMEOUT)
 
 
 def wait_for_summary(notices: Notices, limit: float, patience: float, exchange: Exchange) -> bool:

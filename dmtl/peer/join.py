@@ -167,8 +167,11 @@ def join(
 
 
 def _close_or_abort(peer: Peer) -> None:
+    from dmtl.mpi.departure import run_new_waits
+
     try:
-        close_at_exit(peer)
+        with run_new_waits():
+            close_at_exit(peer)
     except DmtlError as error:  # Python ignores errors at exit, whereas the hook ends an MPI job with their code.
         sys.excepthook(type(error), error, error.__traceback__)
 

@@ -102,27 +102,35 @@ import numpy as np
 import dmtl
 from dmtl.mpi import shutdown
 
-shutdown.FINALIZE_TIMEOUT = 2
-folder, fault = sys.argv[1:]
-with dmtl.join(patience=3, screen="median", topology="complete", out=f"{folder}/out") as peer:
-    for round in range(20):
-        if peer.rank == 2 and round >= 3:
-            if fault == "freezes":
-                signal.raise_signal(signal.SIGSTOP)
-            time.sleep(5 if round == 3 else 0.6)
-        peer.average(np.ones(5), kind="model")
-if peer.rank == 1:
+shutdown.EXIT_TIMEOUT = 3
+folder, fault, ending = sys.argv[1:]
+peer = dmtl.join(patience=3, screen="median", topology="complete", out=f"{folder}/out")
+for round in range(20):
+    if peer.rank == 2 and round >= 3:
+        if fault == "freezes":
+            signal.raise_signal(signal.SIGSTOP)
+        time.sleep(5 if round == 3 else 0.6)
+    peer.average(np.ones(5), kind="model")
+if ending != "bare":
+    peer.close()
+if peer.rank == 1 and ending == "closes":
     time.sleep(10)
 unclosed_file = open(f"{folder}/saved-{peer.rank}", "w")
 unclosed_file.write("model")
+if ending == "finalises":
+    shutdown.MPI.Finalize()
 """
 
 
-@pytest.mark.parametrize("fault", ["freezes", "lags"])
-@pytest.mark.parametrize("is_tolerant", [True, False])
-def test_a_loop_ends_without_a_frozen_rank_once_all_others_have_saved(fault, is_tolerant, mpirun, request, tmp_path):
+@pytest.mark.parametrize(
+    ("fault", "ending", "is_tolerant"),
+    [*product(["freezes"], ["closes", "bare"], [True, False]), ("lags", "closes", True), ("lags", "finalises", False)],
+)
+def test_a_loop_ends_without_a_frozen_rank_once_all_others_have_saved(
+    fault, ending, is_tolerant, mpirun, request, tmp_path
+):
     launcher = {"launcher": request.getfixturevalue("ulfm")} if is_tolerant else {}
-    job = mpirun(3, "-c", LOOP, str(tmp_path), fault, wait=False, **launcher)
+    job = mpirun(3, "-c", LOOP, str(tmp_path), fault, ending, wait=False, **launcher)
     printed = job.communicate(timeout=TIMEOUT)[1]
     assert ("the job ends without rank 2" in printed) == (fault == "freezes"), printed
     assert [file.read_text() for file in tmp_path.glob("saved-*")] == ["model"] * (2 if fault == "freezes" else 3)
