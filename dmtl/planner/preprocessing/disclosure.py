@@ -118,6 +118,12 @@ class DisclosedRows(SplitRows):
         return self.sends_models and self._hides_rows
 
     @property
+    def guards_sparse_rows(self) -> bool:
+        """Whether the rounds see only the means of a rank's rows if these are wide, or too many to blend."""
+        is_linear = (self.config.task or {}).get("name") in (*LINEAR_LOSSES, "hinge")
+        return self.guards_models and is_linear and is_sparse(self.pool.x) and not self.config.stream
+
+    @property
     def _hides_rows(self) -> bool:
         return self._gate.is_active and not self.config.algorithm.get("epsilon")
 
