@@ -551,7 +551,9 @@ class Plan:
 
 def ends_on_true_rows(plan: Plan) -> bool:
     """Return whether sites that blend rows for their messages end with a model of the true rows, never to be sent."""
-    return bool(_is_personal(plan) and plan._data.guards_models and not (plan.config.stream or plan.config.private))
+    config = plan.config
+    has_last_step = _is_personal(plan) or config.planning.refits_counts
+    return bool(has_last_step and plan._data.guards_models and not (config.stream or config.private))
 
 
 def _is_personal(plan: Plan) -> bool:

@@ -11,7 +11,7 @@ from dmtl.algorithms.wrappers._personalised.averaged_rows import combine_with_lo
 from dmtl.core.node import Node
 from dmtl.disclosure.sparse_rows import average_sparse_rows, stratify_numbers
 from dmtl.planner.building.rank_tasks import RankTasks
-from dmtl.planner.checked_run import get_tasks
+from dmtl.planner.checked_run import ends_on_true_rows, get_tasks
 from dmtl.planner.common.saved_models import read_models
 from tests.support.commands import dmtl as command
 
@@ -184,3 +184,62 @@ def test_a_resumed_run_remembers_the_first_messages(tmp_path):
     assert command("run", f"--resume={tmp_path / 'resumed'}", "--rounds=5").code == 0
     undisturbed = dmtl.simulate("complete", **settings, rounds=5)
     assert np.array_equal(read_models(tmp_path / "resumed")["0"].models[0], undisturbed.models[0])
+
+
+def divide_by_scales(x):
+    """Return sparse rows without the scales of their columns, which differ between runs."""
+    return x.toarray() / np.maximum(x.toarray().max(axis=0), 1e-9)
+
+
+@pytest.mark.parametrize("target", ["numbers", "classes"])
+@pytest.mark.parametrize("size", [12, 240], ids=["wide", "large"])
+def test_all_runs_of_a_fit_see_the_same_means(size, target, tmp_path, monkeypatch):
+    monkeypatch.setattr("dmtl.data.sparse._MAX_CHEAP_ENTRIES", 200 * 13)
+    sites = [draw_sites(count, words=12)[site] for site, count in enumerate([size, 90])]
+    if target == "classes":
+        sites = [(x, 1 * (y > 3)) for x, y in sites]
+    write_sites(tmp_path, sites)
+    results = []
+
+    def record(*arguments):
+        results.append(average_sparse_rows(*arguments))
+        return results[-1]
+
+    monkeypatch.setattr("dmtl.disclosure.sparse_rows.average_sparse_rows", record)
+    model = dmtl.fit(tmp_path, target="y", min_count=3, algorithm="adaptive-gossip", rounds=2, progress=False)
+    assert model.summary().validation.rows == 90
+    assert len(results) >= 3
+    first_means, first_cells = results[0]
+    for means, cells in results:
+        assert np.array_equal(cells, first_cells)
+        assert divide_by_scales(means) == pytest.approx(divide_by_scales(first_means))
+
+
+def test_a_fit_says_why_large_sparse_tables_have_no_cross_validated_error(tmp_path, monkeypatch):
+    monkeypatch.setattr("dmtl.data.sparse._MAX_CHEAP_ENTRIES", 100)
+    write_sites(tmp_path, draw_sites(90, words=12))
+    model = dmtl.fit(tmp_path, target="y", min_count=3, algorithm="adaptive-gossip", rounds=2, progress=False)
+    (note,) = [note for note in model.summary().notes if "cross-validated" in note]
+    assert "Large sparse tables" in note
+
+
+def plan_counts(folder, min_count=3, loss="poisson", algorithm="laplacian"):
+    rng = np.random.default_rng(0)
+    texts = [draw_texts(75, 40, seed) for seed in range(2)]
+    sites = [(x, rng.poisson(np.exp(x[:, 0]))) for x in texts]
+    data = write_sites(folder, sites, min_count)["data"] + ",target_kind=numbers"
+    return dmtl.plan(dmtl.Config(data=data, task=loss, algorithm=algorithm))
+
+
+def test_a_laplacian_of_averaged_counts_ends_on_the_true_rows_also_with_its_stored_settings(tmp_path):
+    plan = plan_counts(tmp_path)
+    assert ends_on_true_rows(plan)
+    assert ends_on_true_rows(dmtl.plan(plan.config))
+    assert plan.node(0).algorithm.may_average_rows
+
+
+@pytest.mark.parametrize(
+    "changes", [{"min_count": 1}, {"algorithm": "laplacian:strength=1"}, {"loss": "poisson:l2=0.1"}]
+)
+def test_a_laplacian_of_true_counts_or_with_a_stated_objective_has_no_last_step(changes, tmp_path):
+    assert not ends_on_true_rows(plan_counts(tmp_path, **changes))
