@@ -456,6 +456,8 @@ class MpiBackend(Connected):
         if is_fault_tolerant():
             if frozen_processes := wait_for_stragglers(self.notices, self._neighbours, patience, self.exchange):
                 self._end_frozen_processes(frozen_processes)
+            if self._neighbours & self.notices.find_unfinished_ranks():
+                limit_exit()  # A program that has imported mpi4py first finalises MPI, which may wait for a dead rank.
         elif frozen_processes := wait_for_programs(self.notices, patience, self.exchange):
             self._report_frozen_processes(frozen_processes)
             limit_exit()
