@@ -36,7 +36,6 @@ from dmtl.algorithms.auto.mixed_model.flooding import ProcessFlooding
 from dmtl.algorithms.auto.mixed_model.records import encode_summaries
 from dmtl.core._joint import Member
 from dmtl.planner.plan import Plan, plan_for_runner
-from dmtl.runtime.simulated import run_nodes
 
 PROBLEMS = {"numbers": "rows=60,features=20", "classes": "rows=200,features=40,classes=5"}
 METHODS = {
@@ -59,8 +58,21 @@ def record_gossip(problem: str, method: str) -> list[Any]:
     plan = dmtl.plan(dmtl.load(make_settings(problem, method)), DEGREE + 1)
     messages = []
     nodes = plan.nodes(range(DEGREE + 1))
-    run_nodes(nodes, plan.config.rounds, evaluate=lambda states: messages.append(np.array(states[0].inbox.messages)))
-    return messages[1:]
+    mailboxes = [node.mailbox() for node in nodes]
+    states = [node.start() for node in nodes]
+    # The inbox of a state has the decoded messages, so this loop takes them from the buffers of the transport.
+    while len(messages) < plan.config.rounds and not nodes[0].algorithm.done(states[0].model):
+        links = {}
+        for rank, (node, mailbox) in enumerate(zip(nodes, mailboxes, strict=True)):
+            outbox, states[rank] = node.send(states[rank])
+            has_edges = mailbox.post(outbox)
+            for index, target in enumerate(node.view.targets):
+                links[rank, target] = (mailbox.edges[index] if has_edges else mailbox.sent).copy()
+        for rank, (node, mailbox) in enumerate(zip(nodes, mailboxes, strict=True)):
+            mailbox.received[:] = [links[source, rank] for source in node.view.sources]
+            states[rank] = node.step(node.meanwhile(states[rank]), mailbox.open())
+        messages.append(np.array([links[source, 0] for source in nodes[0].view.sources]))
+    return messages
 
 
 @cache
