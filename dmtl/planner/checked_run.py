@@ -575,11 +575,6 @@ def warn_of_short_step(plan: Plan) -> list[str]:
     ]
 
 
-def prepare_whole_groups(plan: Plan, rank: int) -> Dataset:
-    """Return a rank's data like ``Plan.dataset``, but with all rows of the groups that its stream would thin."""
-    return plan._data.prepare_dataset(rank, has_whole_groups=True)
-
-
 def copy_plan(plan: Plan, **changes: Any) -> Plan:
     """Return a copy of a plan with some fields changed. The copy shares the plan's cache."""
     new_plan = replace(plan, **changes)

@@ -89,7 +89,7 @@ def _make_unknown_hindsight(reason: str) -> Hindsight:
 
 def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     """Return each rank's task without its ridge penalty, on the rows that the rank has drawn from its stream."""
-    from dmtl.planner.checked_run import prepare_whole_groups
+    from dmtl.planner.checked_run import get_datasets
     from dmtl.planner.plan import plan as make_plan
     from dmtl.results.earlier.digests import has_same_data
 
@@ -103,7 +103,7 @@ def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     has_whole_groups = all(rank.start.get("format", 0) < FIRST_THINNED_FORMAT for rank in run.ranks)
     tasks = []
     for rank, count in rows.items():
-        task = settings.build(prepare_whole_groups(plan, rank) if has_whole_groups else plan.dataset(rank))
+        task = settings.build(get_datasets(plan).prepare_dataset(rank, has_whole_groups=has_whole_groups))
         if is_sparse(plan.pool.x):
             raise NotImplementedError("the best fixed model is not known for sparse data")
         if not isinstance(task, Linear):
