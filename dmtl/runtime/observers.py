@@ -134,6 +134,7 @@ class TrustLog(Observer):
                 "round": evaluation.round,
                 "trust": np.array(observation["trust"]),
                 "status": tuple(observation["status"]),
+                "online_rows": observation.get("online_rows"),
             }
             self.rounds.setdefault(node.view.rank, []).append(event)
 

@@ -138,6 +138,17 @@ def test_an_attack_never_began_exactly_if_it_changed_no_model(attack, first_roun
     assert "without attack: " in repr(result)
 
 
+@pytest.mark.parametrize("has_files", [False, True])
+@pytest.mark.parametrize("first_round", [5, 6])
+def test_an_attack_misses_a_stream_exactly_if_it_changed_no_honest_model(first_round, has_files, tmp_path):
+    settings = {"algorithm": "diffusion:step_size=0.05", "screen": "average", "stream": 4, "rounds": 12}
+    files = {"out": tmp_path / "run"} if has_files else {}
+    result = simulate(attack=f"sleeper:t0={first_round}", **settings, **files)
+    is_unchanged = np.array_equal(result.models[:2], simulate(attack="sleeper:t0=99", **settings).models[:2])
+    assert is_unchanged == (first_round == 6) == ("after the last row" in result.defence.sentence)
+    assert is_unchanged == (result.defence.verdict == "no way to act")
+
+
 @pytest.mark.parametrize(("setting", "text"), [("splits", "0-1|2-4@{}-20"), ("join", "3@{}")])
 def test_a_split_or_join_after_the_last_round_is_announced(setting, text):
     for round in (4, 5):

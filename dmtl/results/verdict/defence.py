@@ -81,6 +81,8 @@ class Event(msgspec.Struct):
     alone: Any = None
     """The metrics of learning alone in a 'start' event. A user's method may log anything under this name."""
     test_ranking: Any = None
+    online_rows: Any = None
+    """The rows that a stream has learnt so far."""
 
 
 class _Tally(NamedTuple):
@@ -106,6 +108,8 @@ class _Logs(NamedTuple):
     last_round: int
     """The largest number of rounds that a rank has logged."""
     has_unknown_trust: bool
+    streamed_rows: int = 0
+    """The most rows that an honest rank has learnt from a stream."""
     absent: Sequence[int] = ()
     """The ranks whose events are missing or outdated."""
 
@@ -251,6 +255,7 @@ def list_events(
                 round=observation["round"],
                 trust=trust,
                 status=tuple(DESCRIPTIONS[code] for code in observation["status"]),
+                online_rows=observation.get("online_rows"),
             )
         if is_screen_unused:
             yield Event(Kind.UNASKED.value)
@@ -322,6 +327,7 @@ def _assess_defence(
         is_silence=is_silence,
         sources={rank: start.sources for rank, start in starts.items()},
         is_late=bool(ends) and 0 < logs.last_round <= first_round,
+        follows_streams=bool(ends) and 0 < logs.streamed_rows <= first_round * (config.get("stream") or 0),
         is_relayed=bool(algorithm.get("sealed") or algorithm.get("screened")),
         is_unjudged=is_unjudged,
         has_valid_messages=any(
@@ -397,6 +403,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
     is_evaluated = False
     has_unknown_trust = False
     last_round = 0
+    streamed_rows = 0
     ranks_without_screening = set()
     sources_by_rank = {}
     for rank, events in logs:
@@ -416,6 +423,8 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
         is_evaluated |= bool(evaluations)
+        if evaluations and isinstance(evaluations[-1].online_rows, int):
+            streamed_rows = max(streamed_rows, evaluations[-1].online_rows)
         has_unknown_trust |= any(None in (event.trust or ()) for event in evaluations[-1:])
         if (
             not weighs_summaries
@@ -432,7 +441,17 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
                     weights.append(0.0 if reason == "invalid" else trust)
                     reasons.append(reason)
     is_screen_unused = bool(ends) and all(rank in ranks_without_screening for rank in ends)
-    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unused, sources_by_rank, last_round, has_unknown_trust)
+    return _Logs(
+        starts,
+        tallies,
+        ends,
+        is_evaluated,
+        is_screen_unused,
+        sources_by_rank,
+        last_round,
+        has_unknown_trust,
+        streamed_rows,
+    )
 
 
 @lru_cache(maxsize=1024)

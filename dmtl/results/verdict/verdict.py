@@ -56,6 +56,8 @@ class Threat(NamedTuple):
     """The neighbours from which each rank receives."""
     is_late: bool = False
     """Whether the attack begins after the last round, so that the Byzantine ranks have sent honest messages."""
+    follows_streams: bool = False
+    """Whether the attack begins after the last row of every honest stream, when no model changes any more."""
     is_relayed: bool = False
     """Whether honest ranks pass on and use sealed or signed records, whatever weight their sender has."""
     is_unjudged: bool = False
@@ -187,6 +189,8 @@ def _explain_inaction(
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
     if threat.is_late:
         return "it never began"
+    if threat.follows_streams:
+        return "it began after the last row of every stream"
     if may_be_unused:
         if max(honest_weights, default=1) < NEGLIGIBLE_WEIGHT:
             return NO_MESSAGE_USED
