@@ -23,7 +23,7 @@ from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._decision import Decision
 from dmtl.core._needs import Sharing
-from dmtl.core._observations import LINEAR_LOSSES
+from dmtl.core._observations import COUNT_LOSSES, LINEAR_LOSSES
 from dmtl.core.node import Node
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
@@ -45,7 +45,7 @@ from dmtl.planner.common.decisions import DecisionLog
 from dmtl.planner.common.hashes import hash_inputs, hash_job, hash_run
 from dmtl.planner.common.placement import place_by_rows
 from dmtl.planner.common.rough import round_decimals
-from dmtl.planner.common.termination import choose_robust_rounds
+from dmtl.planner.common.termination import choose_robust_rounds, is_gap_criterion
 from dmtl.planner.common.wrappers import as_shared, ignores_earlier_models
 from dmtl.planner.preprocessing.datasets import Datasets
 from dmtl.planner.screening.powerless import explain_powerless_attackers
@@ -476,7 +476,7 @@ class Plan:
             partial(tasks.gather_lipschitz_constants, self.method),
             dishonest_algorithms,
             self._cache.local_fits,
-            tasks.build_true_task if ends_on_true_rows(self) else None,
+            partial(tasks.build_true_task, only_averaged=not _is_personal(self)) if ends_on_true_rows(self) else None,
             ends_on_true_rows(self) and is_sparse(self.pool.x),
         )
 
@@ -550,9 +550,15 @@ class Plan:
 
 
 def ends_on_true_rows(plan: Plan) -> bool:
-    """Return whether sites that blend rows for their messages end with a model of the true rows, never to be sent."""
+    """Return whether sites that blend rows for their messages may end with a model of the true rows, never to be sent.
+
+    A site that averages sparse rows of numbers or counts does so with any method, whose model fits the noise of the few
+    means. The means of a class lose less, and that step would cost a classifier a part of its gain.
+    """
     config = plan.config
-    has_last_step = _is_personal(plan) or config.planning.refits_counts
+    is_regression = (config.task or {}).get("name") in ("least-squares", *COUNT_LOSSES)
+    may_average_targets = is_regression and plan._data.guards_sparse_rows
+    has_last_step = _is_personal(plan) or (may_average_targets and not is_gap_criterion(config.stop))
     return bool(has_last_step and plan._data.guards_models and not (config.stream or config.private))
 
 

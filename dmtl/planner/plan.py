@@ -38,7 +38,7 @@ from dmtl.planner.choices.images import decide_step_size
 from dmtl.planner.choices.inferences import decide_attack, list_explanations
 from dmtl.planner.choices.method import check_method, decide_held_out
 from dmtl.planner.choices.own_components import explain_stale_inboxes
-from dmtl.planner.choices.personalising import can_personalise, decide_personalising, decide_refit_of_counts
+from dmtl.planner.choices.personalising import can_personalise, decide_personalising
 from dmtl.planner.choices.preparation import prepare_data_and_network
 from dmtl.planner.choices.solvers import count_batches, decide_solver
 from dmtl.planner.choices.strength import decide_strength, is_left_to_estimate
@@ -280,7 +280,6 @@ def _plan_method(facts: RunFacts, log: DecisionLog, method: Method) -> Plan:
         facts = facts._replace(hides_attackers=True)
     log, method = decide_strength(log, method, facts)
     log = decide_personalising(log, method, facts)
-    log = decide_refit_of_counts(log, method, facts)
     if method is not facts.requested_method:
         log = log.set_without_record(algorithm=complete_spec("algorithm", method, log.config.algorithm))
     log, method = decide_step_size(log, method, facts.data, count_batches(facts))
@@ -352,7 +351,6 @@ def _record_planning(run: Plan, request: Config, facts: RunFacts) -> Plan:
         can_personalise=can_personalise(config, run.method, facts),
         can_stream_best=can_stream_best,
         restarts_stream=config.planning.restarts_stream,
-        refits_counts=config.planning.refits_counts,
         estimated_strengths=config.planning.estimated_strengths,
         has_chosen_diffusion=is_chosen and is_perceptron and run.method.consensus,
         has_unstated_scales=config.planning.has_unstated_scales,

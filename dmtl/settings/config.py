@@ -89,8 +89,6 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     """Whether the run has a stream that ``local:best=true`` takes, which is then its baseline."""
     restarts_stream: bool = False
     """Whether a stream takes no models from ``--start-from``, because 'auto' has chosen its method."""
-    refits_counts: bool = False
-    """Whether a 'laplacian' whose objective was left to dmtl ends on the true rows, because it sees means of counts."""
     estimated_strengths: tuple[tuple[str, float], ...] = ()
     """The strengths that were estimated from rows of Byzantine ranks too, with their values. The twin has its own."""
     has_chosen_diffusion: bool = False

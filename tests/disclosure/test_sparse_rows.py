@@ -11,7 +11,7 @@ from dmtl.algorithms.wrappers._personalised.averaged_rows import combine_with_lo
 from dmtl.core.node import Node
 from dmtl.disclosure.sparse_rows import average_sparse_rows, stratify_numbers
 from dmtl.planner.building.rank_tasks import RankTasks
-from dmtl.planner.checked_run import ends_on_true_rows, get_tasks
+from dmtl.planner.checked_run import get_tasks
 from dmtl.planner.common.saved_models import read_models
 from tests.support.commands import dmtl as command
 
@@ -171,7 +171,7 @@ def test_no_message_depends_on_the_last_step(tmp_path, all_messages, monkeypatch
         return result.models, np.array(all_messages)
 
     models, messages = run_and_extend(tmp_path / "first")
-    monkeypatch.setattr(RankTasks, "build_true_task", lambda *_: None)
+    monkeypatch.setattr(RankTasks, "build_true_task", lambda *_, **__: None)
     plain_models, plain_messages = run_and_extend(tmp_path / "second")
     assert messages.shape[1] >= 4
     assert np.array_equal(messages, plain_messages)
@@ -223,23 +223,43 @@ def test_a_fit_says_why_large_sparse_tables_have_no_cross_validated_error(tmp_pa
     assert "Large sparse tables" in note
 
 
-def plan_counts(folder, min_count=3, loss="poisson", algorithm="laplacian"):
-    rng = np.random.default_rng(0)
-    texts = [draw_texts(75, 40, seed) for seed in range(2)]
-    sites = [(x, rng.poisson(np.exp(x[:, 0]))) for x in texts]
-    data = write_sites(folder, sites, min_count)["data"] + ",target_kind=numbers"
-    return dmtl.plan(dmtl.Config(data=data, task=loss, algorithm=algorithm))
+def write_related_sites(folder, loss, rows=150, words=60, min_count=3):
+    rng = np.random.default_rng(1)
+    slopes = rng.normal(size=words)
+    sites = []
+    for _ in range(4):
+        x = 1.0 * (rng.random((rows, words)) < 0.12)
+        scores = x @ (slopes + 0.2 * rng.normal(size=words))
+        noisy_scores = scores + rng.normal(size=rows)
+        counts = rng.poisson(np.exp(scores / 4))
+        sites.append((x, {"least-squares": noisy_scores, "poisson": counts, "logistic": 1 * (noisy_scores > 0)}[loss]))
+    data = write_sites(folder, sites, min_count)["data"] + ",target_kind=numbers" * (loss != "logistic")
+    return {"data": data, "task": loss}
 
 
-def test_a_laplacian_of_averaged_counts_ends_on_the_true_rows_also_with_its_stored_settings(tmp_path):
-    plan = plan_counts(tmp_path)
-    assert ends_on_true_rows(plan)
-    assert ends_on_true_rows(dmtl.plan(plan.config))
-    assert plan.node(0).algorithm.may_average_rows
+@pytest.mark.parametrize("loss", ["least-squares", "poisson"])
+@pytest.mark.parametrize("algorithm", ["diffusion", "laplacian:strength=1"])
+def test_any_method_of_averaged_targets_is_no_worse_than_learning_alone(loss, algorithm, tmp_path):
+    settings = write_related_sites(tmp_path, loss)
+    table = dmtl.simulate("complete", **settings, algorithm=algorithm, rounds=150).summary()
+    assert table.test_rmse.mean() <= 1.01 * table.alone.mean()
+
+
+def test_the_last_step_does_not_pass_for_a_disagreement_of_diffusion(tmp_path):
+    data = write_related_sites(tmp_path / "sites", "least-squares")["data"]
+    result = dmtl.simulate("complete", data=data, algorithm="diffusion", rounds=50)
+    assert not np.allclose(result.models[0], result.models[1], atol=0.1)
+    assert "models differ" not in repr(result)
+    run = command("run", f"--data={data}", "--algorithm=diffusion", "--rounds=50", f"--out={tmp_path / 'run'}")
+    assert "results are in" in run.stderr
+    assert "models differ" not in run.stderr
 
 
 @pytest.mark.parametrize(
-    "changes", [{"min_count": 1}, {"algorithm": "laplacian:strength=1"}, {"loss": "poisson:l2=0.1"}]
+    ("loss", "changes"), [("logistic", {}), ("poisson", {"min_count": 1}), ("least-squares", {"rows": 60, "words": 18})]
 )
-def test_a_laplacian_of_true_counts_or_with_a_stated_objective_has_no_last_step(changes, tmp_path):
-    assert not ends_on_true_rows(plan_counts(tmp_path, **changes))
+def test_a_method_keeps_its_model_unless_targets_are_averaged(loss, changes, tmp_path, monkeypatch):
+    settings = write_related_sites(tmp_path, loss, **changes) | {"algorithm": "diffusion", "rounds": 5}
+    models = dmtl.simulate("complete", **settings).models
+    monkeypatch.setattr(RankTasks, "build_true_task", lambda *_, **__: None)
+    assert np.array_equal(models, dmtl.simulate("complete", **settings).models)

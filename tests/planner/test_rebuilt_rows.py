@@ -184,7 +184,7 @@ def test_no_message_depends_on_the_last_step_on_the_true_rows(algorithm, tmp_pat
 
     models, messages = run_extend_and_start_again(tmp_path / "runs" / "refitted")
     # The step stays in place, on other rows.
-    monkeypatch.setattr(RankTasks, "build_true_task", lambda tasks, rank: tasks.get(rank))
+    monkeypatch.setattr(RankTasks, "build_true_task", lambda tasks, rank, **_: tasks.get(rank))
     blended_models, blended_messages = run_extend_and_start_again(tmp_path / "runs" / "blended")
     assert not np.allclose(models, blended_models)
     assert len(messages) >= 4 * 67

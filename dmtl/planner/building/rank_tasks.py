@@ -72,14 +72,17 @@ class RankTasks:
             cache.tasks[rank] = check_task(task, rank, self.config)
         return cache.tasks[rank]
 
-    def build_true_task(self, rank: int) -> Task | None:
+    def build_true_task(self, rank: int, only_averaged: bool = False) -> Task | None:
         """Return the task of a rank's true rows, or None if ``get`` has blended none of them.
 
-        The result is also None if the rows are too many for the model of learning alone, which the last step needs.
+        The result is also None if the rows are too many for the model of learning alone, which the last step needs,
+        and with ``only_averaged`` if the rounds see as many rows as there are.
         """
         if rank not in self.data.summary_notes:
             return None
         data = self.data.prepare_dataset(rank, True)
+        if only_averaged and self.get(rank).training_rows >= len(data.y):
+            return None
         return self.settings.build(data) if allows_last_step(data) else None
 
     def is_stochastic(self, task: Task) -> bool:

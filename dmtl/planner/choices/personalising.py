@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from dmtl.core._decision import METHOD_PREFIX, Notice
+from dmtl.core._decision import Notice
 from dmtl.core._needs import Payload
-from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs
@@ -18,7 +17,6 @@ from dmtl.planner.screening.auto_screen import is_personalising_preferred, is_sc
 from dmtl.planner.screening.budget import bind_screened
 from dmtl.planner.stages.situation import RunFacts
 from dmtl.settings.config import Config
-from dmtl.settings.specs import find_builtin_method
 
 _NOTE = "each task's model is personalised at the end; --no-personalise turns that off."
 PERSONALISABLE_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
@@ -52,23 +50,6 @@ def decide_personalising(log: DecisionLog, method: Method, facts: RunFacts) -> D
     if caveat := _describe_limited_gain(config, method, facts):
         return tentative_log.decide("personalise", True, caveat, Notice.NOTE)
     return tentative_log.decide("personalise", True, _NOTE, Notice.LOG)
-
-
-def decide_refit_of_counts(log: DecisionLog, method: Method, facts: RunFacts) -> DecisionLog:
-    """Let a 'laplacian' without a stated objective end on the true rows, if its rounds may see only means of counts.
-
-    With other targets it runs as 'adaptive-gossip', which takes that step anyway. With counts it keeps the weak default
-    ridge, and fits the noise of the means, which are far fewer than the rows.
-    """
-    config = log.config
-    pool = facts.data.pool
-    may_average_counts = (config.task or {}).get("name") in COUNT_LOSSES and pool.min_count > 1 and is_sparse(pool.x)
-    refits_counts = False
-    if may_average_counts and find_builtin_method(method) == "laplacian" and not config.tune:
-        objective = log.find_stated_value(METHOD_PREFIX + "strength"), log.find_stated_for_component("task", "l2")
-        is_open = all(value in (None, "auto") for value in objective)
-        refits_counts = is_open or log.request.planning.refits_counts
-    return log.set_without_record(planning=msgspec.structs.replace(config.planning, refits_counts=refits_counts))
 
 
 def _describe_limited_gain(config: Config, method: Method, facts: RunFacts) -> str:

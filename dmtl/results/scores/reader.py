@@ -376,10 +376,11 @@ def _build_link_column(rows: list[dict[str, Any]], key: str, k: int) -> Column:
 
 
 def read_final_models(folder: Path, ranks: int) -> Iterator[Vec | None]:
-    """Yield each rank's final model, or None if it is missing or its state is too large to read in passing."""
+    """Yield each rank's model before any last step, or None if it is missing or too large to read in passing."""
     states = open_run(folder).results
     for rank in range(ranks):
-        yield _read_model(read_arrays(states.get(f"rank-{rank:04d}.npz"), ("model.x",), max_bytes=2**24))
+        arrays = read_arrays(states.get(f"rank-{rank:04d}.npz"), ("model.x", "model.inner.x"), max_bytes=2**24)
+        yield _read_model({"model.x": arrays["model.inner.x"]} if "model.inner.x" in arrays else arrays)
 
 
 def _read_model(arrays: Mapping[str, Any]) -> Vec | None:
