@@ -311,7 +311,7 @@ def _read_rank(state_location: Place | None, size: int, rank: int, log: Log, war
         ended=bool(end_event),
         failed=next((str(event.get("error")) for event in latest_events if event["event"] == "failed"), ""),
         seconds=float(seconds),
-        model=_read_model(read_arrays(state_location, ("model.x",), MAX_STATE_BYTES)),
+        model=_read_model(read_arrays(state_location, ("model.x",), MAX_STATE_BYTES).get("model.x")),
         ranking=read_ranking(end_event),
         class_scores=convert_or_default(end_event.get("test_classes"), ClassScores, None),
         searches=convert_or_default(end_event.get("tuning"), tuple[Search, ...], ()),
@@ -375,15 +375,14 @@ def _build_link_column(rows: list[dict[str, Any]], key: str, k: int) -> Column:
     return table
 
 
-def read_final_models(folder: Path, ranks: int) -> Iterator[Vec | None]:
+def read_iterates(folder: Path, ranks: int) -> Iterator[Vec | None]:
     """Yield each rank's model before any last step, or None if it is missing or too large to read in passing."""
     states = open_run(folder).results
     for rank in range(ranks):
         arrays = read_arrays(states.get(f"rank-{rank:04d}.npz"), ("model.x", "model.inner.x"), max_bytes=2**24)
-        yield _read_model({"model.x": arrays["model.inner.x"]} if "model.inner.x" in arrays else arrays)
+        yield _read_model(arrays.get("model.inner.x", arrays.get("model.x")))
 
 
-def _read_model(arrays: Mapping[str, Any]) -> Vec | None:
-    """Return the model among the arrays of a final state, or None if there is none."""
-    model = arrays.get("model.x")
+def _read_model(model: NDArray[Any] | None) -> Vec | None:
+    """Return a stored array as a model, or None if it is missing or no vector of floats."""
     return model.astype(np.float64) if model is not None and model.ndim == 1 and model.dtype.kind == "f" else None

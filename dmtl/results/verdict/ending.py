@@ -50,7 +50,7 @@ from dmtl.results.scores.metric import (
     get_online_error_alone,
 )
 from dmtl.results.scores.ranking import read_ranking, select_deciding_aucs
-from dmtl.results.scores.reader import choose_baseline_metrics, read_baseline_metrics, read_final_models
+from dmtl.results.scores.reader import choose_baseline_metrics, read_baseline_metrics, read_iterates
 from dmtl.results.storage.files import (
     Log,
     has_recorded_weakness,
@@ -260,7 +260,7 @@ def read_ending(
         auc=aucs.line,
         online=online.line,
         gains=_describe_gains(online, aucs, errors),
-        disagreement=advise_on_disagreement(config, read_final_models(folder, ranks)) if is_complete else "",
+        disagreement=advise_on_disagreement(config, read_iterates(folder, ranks)) if is_complete else "",
         may_be_isolated=any(map(_has_rejected_all, last_evaluations.values())),
     )
 
