@@ -149,6 +149,21 @@ def test_an_attack_misses_a_stream_exactly_if_it_changed_no_honest_model(first_r
     assert is_unchanged == (result.defence.verdict == "no way to act")
 
 
+@pytest.mark.parametrize(
+    "delay", [{"join": "4@10"}, {"transport": "simulated-async", "slow": "0:4x"}], ids=["late", "slow"]
+)
+def test_an_attack_reaches_the_stream_of_a_late_or_slow_rank(delay, tmp_path):
+    rng = np.random.default_rng(0)
+    for site, rows in enumerate([20, 20, 20, 20, 40 if "join" in delay else 20]):
+        x = rng.normal(size=(rows, 3))
+        np.savez(tmp_path / f"{site}.npz", x=x, y=x.sum(axis=1) + rng.normal(size=rows))
+    settings = delay | {"data": f"{tmp_path},min_count=1", "test": 0.0, "standardise": "none", "stream": 1}
+    settings |= {"algorithm": "diffusion:step_size=0.05", "screen": "average", "rounds": 40}
+    result, unattacked = (simulate(attack=f"sleeper:t0={first_round}", **settings) for first_round in (30, 999))
+    assert not np.array_equal(result.models[[0, 4]], unattacked.models[[0, 4]])
+    assert result.defence.verdict != "no way to act"
+
+
 @pytest.mark.parametrize(("setting", "text"), [("splits", "0-1|2-4@{}-20"), ("join", "3@{}")])
 def test_a_split_or_join_after_the_last_round_is_announced(setting, text):
     for round in (4, 5):
