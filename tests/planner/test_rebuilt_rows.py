@@ -202,7 +202,8 @@ def test_a_state_without_the_last_step_is_read_into_its_wrapper(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "loss"), [("local", "least-squares"), ("mixed-model", "least-squares"), ("local", "hinge")]
+    ("algorithm", "loss"),
+    [("local", "least-squares"), ("mixed-model", "least-squares"), ("local:step_size=0.1", "hinge")],
 )
 def test_a_later_run_does_not_start_from_the_model_of_a_rare_row(algorithm, loss, tmp_path):
     def find_starts(rare_row, min_count):
@@ -216,10 +217,10 @@ def test_a_later_run_does_not_start_from_the_model_of_a_rare_row(algorithm, loss
             rows = np.arange(60)
             first, second = (rows >= 30, rows % 2) if site else (rows == rare_row, rows == 1 - rare_row)
             table.assign(first=1 * first, second=1 * second).to_csv(folder / f"{site}.csv", index=False)
-        settings = {"data": f"{folder},target=y,min_count={min_count}", "test": 0.0, "task": loss}
+        settings = {"data": f"{folder},target=y,min_count={min_count}", "test": 0.0}
         out = tmp_path / "runs" / folder.name
-        dmtl.simulate(**settings, algorithm=algorithm, out=out)
-        later = dmtl.plan(dmtl.Config(**settings, algorithm="diffusion:step_size=0.1", start_from=str(out)))
+        dmtl.simulate(**settings, loss=loss, algorithm=algorithm, out=out)
+        later = dmtl.plan(dmtl.Config(**settings, task=loss, algorithm="diffusion:step_size=0.1", start_from=str(out)))
         assert later.node(1).first == pytest.approx(read_models(out)["1"].models[0])
         return later.node(0).first
 
