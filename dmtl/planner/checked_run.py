@@ -339,7 +339,8 @@ class Plan:
         list of str
             Sentences that must not leave the process.
         """
-        return self._final_plan._data.list_private_notes(ranks)
+        final = self._final_plan
+        return [*final._data.list_private_notes(ranks), *_describe_added_last_steps(final, ranks)]
 
     @property
     def absolute_method(self) -> Method:
@@ -565,6 +566,18 @@ def ends_on_true_rows(plan: Plan) -> bool:
 def _is_personal(plan: Plan) -> bool:
     """Return whether each rank weighs its own rows against what the others have sent."""
     return bool(plan.config.personalise or plan.method._personalises or plan.method._learns_strength)
+
+
+def _describe_added_last_steps(plan: Plan, ranks: Sequence[int]) -> list[str]:
+    """Return a note for each of these ranks whose final model is not the method's, because it averages sparse rows."""
+    if _is_personal(plan) or not ends_on_true_rows(plan):
+        return []
+    return [
+        f"{plan.label(rank)!r} ends with a step on its true rows, which is no part of the method "
+        "and undoes any selection of features"
+        for rank in ranks
+        if plan._tasks.build_true_task(rank, only_averaged=True) is not None
+    ]
 
 
 def warn_of_short_step(plan: Plan) -> list[str]:

@@ -234,7 +234,7 @@ def write_related_sites(folder, loss, rows=150, words=60, min_count=3):
         counts = rng.poisson(np.exp(scores / 4))
         sites.append((x, {"least-squares": noisy_scores, "poisson": counts, "logistic": 1 * (noisy_scores > 0)}[loss]))
     data = write_sites(folder, sites, min_count)["data"] + ",target_kind=numbers" * (loss != "logistic")
-    return {"data": data, "task": loss}
+    return {"data": data, "loss": loss}
 
 
 @pytest.mark.parametrize("loss", ["least-squares", "poisson"])
@@ -242,7 +242,15 @@ def write_related_sites(folder, loss, rows=150, words=60, min_count=3):
 def test_any_method_of_averaged_targets_is_no_worse_than_learning_alone(loss, algorithm, tmp_path):
     settings = write_related_sites(tmp_path, loss)
     table = dmtl.simulate("complete", **settings, algorithm=algorithm, rounds=150).summary()
-    assert table.test_rmse.mean() <= 1.01 * table.alone.mean()
+    assert table["test_deviance" if loss == "poisson" else "test_rmse"].mean() <= 1.01 * table.alone.mean()
+
+
+def test_each_site_is_told_of_a_last_step_that_its_method_lacks(tmp_path, caplog):
+    settings = write_related_sites(tmp_path, "least-squares") | {"rounds": 5}
+    dmtl.simulate("complete", **settings, algorithm="adaptive-gossip")
+    assert "no part of the method" not in caplog.text
+    dmtl.simulate("complete", **settings, algorithm="joint-sparse")
+    assert caplog.text.count("no part of the method") == 4
 
 
 def test_the_last_step_does_not_pass_for_a_disagreement_of_diffusion(tmp_path):
@@ -258,8 +266,9 @@ def test_the_last_step_does_not_pass_for_a_disagreement_of_diffusion(tmp_path):
 @pytest.mark.parametrize(
     ("loss", "changes"), [("logistic", {}), ("poisson", {"min_count": 1}), ("least-squares", {"rows": 60, "words": 18})]
 )
-def test_a_method_keeps_its_model_unless_targets_are_averaged(loss, changes, tmp_path, monkeypatch):
+def test_a_method_keeps_its_model_unless_targets_are_averaged(loss, changes, tmp_path, monkeypatch, caplog):
     settings = write_related_sites(tmp_path, loss, **changes) | {"algorithm": "diffusion", "rounds": 5}
     models = dmtl.simulate("complete", **settings).models
+    assert "no part of the method" not in caplog.text
     monkeypatch.setattr(RankTasks, "build_true_task", lambda *_, **__: None)
     assert np.array_equal(models, dmtl.simulate("complete", **settings).models)
