@@ -143,7 +143,7 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if plan.screen._follows_steps and (
         count_text := describe_outnumbered(method, plan.screen, topology, plan.byzantine)
     ):
-        weakness = "a Byzantine majority of neighbours can slowly spoil a model"
+        weakness = "a Byzantine majority of neighbours can spoil a model"
         text = f"{BEYOND_GUARANTEE}{weakness}. {count_text} These need more neighbours."
         return Guarantee(weakness=weakness, warning=tag_sentence(Kind.UNBOUNDED, text))
     screen_guarantee = (
