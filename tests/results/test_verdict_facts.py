@@ -149,18 +149,36 @@ def test_an_attack_misses_a_stream_exactly_if_it_changed_no_honest_model(first_r
     assert is_unchanged == (result.defence.verdict == "no way to act")
 
 
-@pytest.mark.parametrize(
-    "delay", [{"join": "4@10"}, {"transport": "simulated-async", "slow": "0:4x"}], ids=["late", "slow"]
-)
-def test_an_attack_reaches_the_stream_of_a_late_or_slow_rank(delay, tmp_path):
+def write_streams(folder, last_rows=20):
+    """Return the settings of five streams, of which the first four end after 20 rounds."""
     rng = np.random.default_rng(0)
-    for site, rows in enumerate([20, 20, 20, 20, 40 if "join" in delay else 20]):
+    for site, rows in enumerate([20, 20, 20, 20, last_rows]):
         x = rng.normal(size=(rows, 3))
-        np.savez(tmp_path / f"{site}.npz", x=x, y=x.sum(axis=1) + rng.normal(size=rows))
-    settings = delay | {"data": f"{tmp_path},min_count=1", "test": 0.0, "standardise": "none", "stream": 1}
-    settings |= {"algorithm": "diffusion:step_size=0.05", "screen": "average", "rounds": 40}
+        np.savez(folder / f"{site}.npz", x=x, y=x.sum(axis=1) + rng.normal(size=rows))
+    settings = {"data": f"{folder},min_count=1", "test": 0.0, "standardise": "none", "stream": 1}
+    return settings | {"algorithm": "diffusion:step_size=0.05", "screen": "average", "rounds": 40}
+
+
+def test_an_attack_reaches_the_stream_of_a_slow_rank(tmp_path):
+    settings = write_streams(tmp_path) | {"transport": "simulated-async", "slow": "0:4x"}
     result, unattacked = (simulate(attack=f"sleeper:t0={first_round}", **settings) for first_round in (30, 999))
-    assert not np.array_equal(result.models[[0, 4]], unattacked.models[[0, 4]])
+    assert not np.array_equal(result.models[0], unattacked.models[0])
+    assert result.defence.verdict != "no way to act"
+
+
+@pytest.mark.parametrize("twin", [True, "silent", False])
+@pytest.mark.parametrize("first_round", [24, 25])
+def test_an_attack_misses_a_late_stream_exactly_if_it_changed_no_honest_model(first_round, twin, tmp_path):
+    settings = write_streams(tmp_path, last_rows=25) | {"join": "4@10", "twin": twin}
+    result, unattacked = (simulate(attack=f"sleeper:t0={t0}", **settings) for t0 in (first_round, 999))
+    is_unchanged = np.array_equal(result.models[4], unattacked.models[4])
+    assert is_unchanged == (first_round == 25) == (result.defence.verdict == "no way to act")
+
+
+def test_an_attack_that_a_screen_keeps_out_of_a_late_stream_has_tested_it(tmp_path):
+    settings = write_streams(tmp_path, last_rows=40) | {"join": "4@10", "screen": "krum"}
+    result, unattacked = (simulate(attack=f"sleeper:t0={first_round}", **settings) for first_round in (30, 999))
+    assert np.array_equal(result.models[[0, 4]], unattacked.models[[0, 4]])
     assert result.defence.verdict != "no way to act"
 
 

@@ -25,6 +25,7 @@ from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.formats.migration import had_silent_twin
 from dmtl.inputs.kinds import Kind, find_kind
 from dmtl.inputs.text import add_nodes, escape_controls
+from dmtl.network.conditions import parse_joins
 from dmtl.network.generators.common import name_nodes
 from dmtl.planner.common.saved_models import read_models
 from dmtl.planner.defence.safeguard import name_defence
@@ -108,8 +109,8 @@ class _Logs(NamedTuple):
     last_round: int
     """The largest number of rounds that a rank has logged."""
     has_unknown_trust: bool
-    streamed_rows: int = 0
-    """The most rows that an honest rank has learnt from a stream."""
+    streamed_rows: dict[int, int]
+    """For each honest rank that has learnt from a stream, the number of its rows."""
     absent: Sequence[int] = ()
     """The ranks whose events are missing or outdated."""
 
@@ -327,7 +328,7 @@ def _assess_defence(
         is_silence=is_silence,
         sources={rank: start.sources for rank, start in starts.items()},
         is_late=bool(ends) and 0 < logs.last_round <= first_round,
-        follows_streams=bool(ends) and 0 < logs.streamed_rows <= first_round * (config.get("stream") or 0),
+        follows_streams=bool(ends) and _have_streams_ended(config, logs.streamed_rows, first_round),
         is_relayed=bool(algorithm.get("sealed") or algorithm.get("screened")),
         is_unjudged=is_unjudged,
         has_valid_messages=any(
@@ -394,6 +395,14 @@ def _find_used_sources(sources: Sequence[int], evaluations: Sequence[Event], has
     return used_sources if informative_rounds >= _MIN_LOGGED_ROUNDS or (evaluations and is_every_round_logged) else None
 
 
+def _have_streams_ended(config: Mapping[str, Any], streamed_rows: Mapping[int, int], round: int) -> bool:
+    """Return whether all these ranks had learnt their rows before a round. Asynchronous ranks have no common rounds."""
+    if not (config.get("stream") and streamed_rows) or "async" in config.get("transport", ""):
+        return False
+    joins = parse_joins(config.get("join", ""), config["ranks"])
+    return all(rows <= (round - (joins.get(rank) or 0)) * config["stream"] for rank, rows in streamed_rows.items())
+
+
 def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_fixed_links: bool) -> _Logs:
     """Return a digest of each rank's events: its start and end, the weights that it got, and the sources it used."""
     weighs_summaries = method == _SUMMARY_METHOD
@@ -403,7 +412,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
     is_evaluated = False
     has_unknown_trust = False
     last_round = 0
-    streamed_rows = 0
+    streamed_rows = {}
     ranks_without_screening = set()
     sources_by_rank = {}
     for rank, events in logs:
@@ -423,8 +432,8 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
         is_evaluated |= bool(evaluations)
-        if evaluations and isinstance(evaluations[-1].online_rows, int):
-            streamed_rows = max(streamed_rows, evaluations[-1].online_rows)
+        if evaluations and isinstance(evaluations[-1].online_rows, int) and evaluations[-1].online_rows:
+            streamed_rows[rank] = evaluations[-1].online_rows
         has_unknown_trust |= any(None in (event.trust or ()) for event in evaluations[-1:])
         if (
             not weighs_summaries

@@ -57,7 +57,7 @@ class Threat(NamedTuple):
     is_late: bool = False
     """Whether the attack begins after the last round, so that the Byzantine ranks have sent honest messages."""
     follows_streams: bool = False
-    """Whether the rounds before the attack suffice for the rows that any honest rank has learnt from its stream."""
+    """Whether the attack begins after the last row of every honest stream, when no model changes any more."""
     is_relayed: bool = False
     """Whether honest ranks pass on and use sealed or signed records, whatever weight their sender has."""
     is_unjudged: bool = False
@@ -189,7 +189,7 @@ def _explain_inaction(
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
     if threat.is_late:
         return "it never began"
-    if threat.follows_streams and influences and not has_moved:  # A slow or late rank's stream outlasts its rows.
+    if threat.follows_streams:
         return "it began after the last row of every stream"
     if may_be_unused:
         if max(honest_weights, default=1) < NEGLIGIBLE_WEIGHT:
