@@ -324,7 +324,8 @@ class Plan:
         list of str
             Sentences that quote no cell.
         """
-        return [*self._final_plan._data.list_warnings(), *warn_of_short_step(self)]
+        final = self._final_plan
+        return [*final._data.list_warnings(), *warn_of_short_step(self), *_warn_of_added_last_step(final)]
 
     def private_notes(self, ranks: Sequence[int]) -> list[str]:
         """Return the notes that only the sites of these ranks may read, such as notes on withheld statistics.
@@ -339,8 +340,7 @@ class Plan:
         list of str
             Sentences that must not leave the process.
         """
-        final = self._final_plan
-        return [*final._data.list_private_notes(ranks), *_describe_added_last_steps(final, ranks)]
+        return self._final_plan._data.list_private_notes(ranks)
 
     @property
     def absolute_method(self) -> Method:
@@ -568,15 +568,13 @@ def _is_personal(plan: Plan) -> bool:
     return bool(plan.config.personalise or plan.method._personalises or plan.method._learns_strength)
 
 
-def _describe_added_last_steps(plan: Plan, ranks: Sequence[int]) -> list[str]:
-    """Return a note for each of these ranks whose final model is not the method's, because it averages sparse rows."""
-    if _is_personal(plan) or not ends_on_true_rows(plan):
+def _warn_of_added_last_step(plan: Plan) -> list[str]:
+    """Return a warning if the final model of a site may not be the method's, because it averages sparse rows."""
+    if _is_personal(plan) or not (ends_on_true_rows(plan) and plan._data.may_average_and_refit()):
         return []
     return [
-        f"{plan.label(rank)!r} ends with a step on its true rows, which is no part of the method "
-        "and undoes any selection of features"
-        for rank in ranks
-        if plan._tasks.build_true_task(rank, only_averaged=True) is not None
+        f"sites may average their sparse rows because of min_count={plan.pool.min_count}, and then end with a step on "
+        "their true rows. That step is no part of the method, and undoes any selection of features."
     ]
 
 

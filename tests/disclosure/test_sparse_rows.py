@@ -245,12 +245,24 @@ def test_any_method_of_averaged_targets_is_no_worse_than_learning_alone(loss, al
     assert table["test_deviance" if loss == "poisson" else "test_rmse"].mean() <= 1.01 * table.alone.mean()
 
 
-def test_each_site_is_told_of_a_last_step_that_its_method_lacks(tmp_path, caplog):
-    settings = write_related_sites(tmp_path, "least-squares") | {"rounds": 5}
-    dmtl.simulate("complete", **settings, algorithm="adaptive-gossip")
-    assert "no part of the method" not in caplog.text
-    dmtl.simulate("complete", **settings, algorithm="joint-sparse")
-    assert caplog.text.count("no part of the method") == 4
+def is_last_step_named(warnings):
+    return any("no part of the method" in str(warning) for warning in warnings)
+
+
+@pytest.mark.parametrize(("algorithm", "is_added"), [("adaptive-gossip", False), ("joint-sparse", True)])
+def test_a_run_and_a_fit_warn_of_a_last_step_that_their_method_lacks(algorithm, is_added, tmp_path, recwarn):
+    settings = write_related_sites(tmp_path, "least-squares", words=90) | {"algorithm": algorithm, "rounds": 5}
+    assert is_last_step_named(dmtl.simulate("complete", **settings).warnings) == is_added
+    recwarn.clear()
+    dmtl.fit(tmp_path, target="y", min_count=3, algorithm=algorithm)
+    assert is_last_step_named(warning.message for warning in recwarn) == is_added
+
+
+def test_a_study_warns_of_a_last_step_in_the_runs_whose_method_lacks_it(tmp_path):
+    data = write_related_sites(tmp_path / "sites", "least-squares")["data"]
+    options = ["--rounds", "5", "--seeds", "1", "--over", "algorithm=adaptive-gossip,diffusion"]
+    result = command("study", "--data", data, *options, "--out", str(tmp_path / "study"))
+    assert "in 1 run: sites may average their sparse rows" in " ".join((result.stdout + result.stderr).split())
 
 
 def test_the_last_step_does_not_pass_for_a_disagreement_of_diffusion(tmp_path):
@@ -266,9 +278,10 @@ def test_the_last_step_does_not_pass_for_a_disagreement_of_diffusion(tmp_path):
 @pytest.mark.parametrize(
     ("loss", "changes"), [("logistic", {}), ("poisson", {"min_count": 1}), ("least-squares", {"rows": 60, "words": 18})]
 )
-def test_a_method_keeps_its_model_unless_targets_are_averaged(loss, changes, tmp_path, monkeypatch, caplog):
+def test_a_method_keeps_its_model_unless_targets_are_averaged(loss, changes, tmp_path, monkeypatch):
     settings = write_related_sites(tmp_path, loss, **changes) | {"algorithm": "diffusion", "rounds": 5}
-    models = dmtl.simulate("complete", **settings).models
-    assert "no part of the method" not in caplog.text
+    result = dmtl.simulate("complete", **settings)
+    models = result.models
+    assert not is_last_step_named(result.warnings)
     monkeypatch.setattr(RankTasks, "build_true_task", lambda *_, **__: None)
     assert np.array_equal(models, dmtl.simulate("complete", **settings).models)

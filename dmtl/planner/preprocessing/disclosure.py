@@ -127,6 +127,13 @@ class DisclosedRows(SplitRows):
     def _hides_rows(self) -> bool:
         return self._gate.is_active and not self.config.algorithm.get("epsilon")
 
+    def may_average_and_refit(self) -> bool:
+        """Return whether some rank's sparse rows need averaging and allow a last step, or are not in this process."""
+        if len(self._loaded_ranks) < len(self.rows):
+            return True
+        datasets = map(self.get_unscaled_data, range(len(self.rows)))
+        return any(allows_last_step(data) and not _is_plain_table(data) for data in datasets)
+
     def check_row_count(self, rank: int) -> None:
         """Raise CompatibilityError if a local rank would send models of fewer rows than the minimum count."""
         if self.guards_models and not (self.can_disclose(rank) or self.config.force):
@@ -150,7 +157,7 @@ class DisclosedRows(SplitRows):
         if is_sparse(data.x):
             if self.config.stream:  # No word is rare in any of its blocks.
                 return data
-            if 2 * data.x.shape[1] <= len(data.y) and not is_costly_as_array(data.x):  # Such rows are a plain table.
+            if _is_plain_table(data):
                 data = self._blend_exposed_rows(replace(data, x=to_dense(data.x, "blending")), rank, features)
                 return replace(data, x=to_csr(data.x))
             return self._average_sparse_rows(data, rank, loss in COUNT_LOSSES)
@@ -298,6 +305,11 @@ class DisclosedRows(SplitRows):
     def _has_false_scales(self, rank: int) -> bool:
         """Return whether a rank is an attacker that reports extreme statistics in place of those of its rows."""
         return self.is_attacker(rank) and not self.config.truthful_scales
+
+
+def _is_plain_table(data: Dataset) -> bool:
+    """Return whether sparse rows are narrow and few enough to be blended like dense ones, instead of averaged."""
+    return 2 * data.x.shape[1] <= len(data.y) and not is_costly_as_array(data.x)
 
 
 def allows_last_step(data: Dataset) -> bool:
