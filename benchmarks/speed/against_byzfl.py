@@ -30,7 +30,7 @@ PROGRAMS = {
     "ByzFL, each honest rank screens": [*RIVAL, "each"],
     "ByzFL, one trimmed mean for all ranks": [*RIVAL, "once"],
     "dmtl": RUN.split(),
-    "dmtl with `--no-twin`": [*RUN.split(), "--no-twin"],
+    "dmtl with `--no-twin --no-baseline`": [*RUN.split(), "--no-twin", "--no-baseline"],
 }
 """The arguments of Python for each row. The first row is the reference of the ratios."""
 
