@@ -26,6 +26,7 @@ jobs:
       options: --privileged # tests make network namespaces
     env:
       CI: "1"
+      PYTHON: python3 # that of the image, also where the system has the same minor version
       PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu
     steps:
       - uses: actions/checkout@v4
